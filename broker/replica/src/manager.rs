@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use odradek_broker_core::PartitionList;
 use odradek_broker_core::fetch_session::SessionSlot;
-use odradek_broker_core::partition::{EpochEnd, Reader};
+use odradek_broker_core::partition::{EpochEnd, Isolation, Reader};
 use odradek_broker_storage::{ActiveProducer, AppendOrigin, LogDirs};
 use odradek_common::config::BrokerConfig;
 use odradek_common::remote::RemoteStore;
@@ -579,8 +579,8 @@ impl ReplicaManager {
     }
 
     /// Like [`ReplicaManager::oldest_unread`], but encoded for the tagged field [`own::OLDEST_UNREAD`].
-    pub fn encoded_oldest_unread(&self, id: TopicIdPartition, current_leader_epoch: LeaderEpoch, offset: i64) -> i64 {
-        let found = self.oldest_unread(id, current_leader_epoch, Offset(offset.max(0)));
+    pub fn encoded_oldest_unread(&self, id: TopicIdPartition, current_leader_epoch: LeaderEpoch, offset: i64, isolation: Isolation) -> i64 {
+        let found = self.oldest_unread(id, current_leader_epoch, Offset(offset.max(0)), isolation);
         found.map_or(own::NOT_KNOWN, OldestUnread::number)
     }
 

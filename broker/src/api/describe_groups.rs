@@ -128,6 +128,7 @@ fn to_proto(history: RebalanceHistory) -> proto::GroupHistory {
         dropped: history.dropped,
         rebalances: rebalances.collect(),
         committed_ms: history.committed_ms,
+        emptied_ms: history.emptied_ms,
         first_due: first_due.collect(),
         open_losses: None,
     }

@@ -109,7 +109,7 @@ impl Api {
                         answer.unknown_tagged_fields.extend(producers);
                         let header = self.batch_header(topic, partition).await;
                         answer.unknown_tagged_fields.extend(header);
-                        let oldest = self.oldest_unread(topic, partition, &mut unread_left).await;
+                        let oldest = self.oldest_unread(reader, topic, partition, &mut unread_left).await;
                         answer.unknown_tagged_fields.extend(oldest);
                         answer.unknown_tagged_fields.extend(self.refused_reads(topic, partition));
                         answer.unknown_tagged_fields.extend(self.harmless_deletions(topic, partition));
@@ -198,6 +198,7 @@ impl Api {
     /// which consumer lag in seconds is computed. `left` is the request's remaining budget of lookups.
     async fn oldest_unread(
         &self,
+        reader: Reader,
         topic: &Topic,
         asked: &ListOffsetsPartition,
         left: &mut usize,
@@ -207,10 +208,11 @@ impl Api {
         *left -= looked_up;
         let id = TopicIdPartition { topic_id: topic.id, partition: PartitionIndex(asked.partition_index) };
         let epoch = LeaderEpoch(asked.current_leader_epoch);
+        let isolation = if let Reader::Client(isolation) = reader { isolation } else { Isolation::ReadUncommitted };
         let replicas = self.replicas.clone();
         let look_up = move || {
             let timestamp = |(at, offset): (usize, i64)| {
-                if at < looked_up { replicas.encoded_oldest_unread(id, epoch, offset) } else { own::NOT_KNOWN }
+                if at < looked_up { replicas.encoded_oldest_unread(id, epoch, offset, isolation) } else { own::NOT_KNOWN }
             };
             offsets.into_iter().enumerate().map(timestamp).collect::<Vec<_>>()
         };

@@ -12,7 +12,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use crate::RawTaggedField;
 
 /// A tag in a ListOffsets partition that looks up the age of unread records. The request lists offsets. For each, the
-/// response has the timestamp of the first record at or after it and below the high watermark, or else
+/// response has the timestamp of the first record at or after it that the isolation level shows, or else
 /// [`NO_TIMESTAMP`], [`ALL_READ`] or [`NOT_KNOWN`]. Transaction markers and aborted records are skipped, up to a limit,
 /// and the timestamp may be off by up to a second. All values are big-endian `i64`.
 pub const OLDEST_UNREAD: u32 = 10_001;
@@ -34,6 +34,9 @@ pub const OFFSET_FIRST_DUE: u32 = 10_092;
 /// `odradek.admin.v2.GroupHistory` under the same tag in each group that exists and that the client may describe,
 /// including groups that do not use the classic protocol.
 pub const HISTORY: u32 = 10_002;
+/// An empty tag in a member of LeaveGroup, or in the last heartbeat of a share or streams group member. It tells that
+/// an operator removes the member.
+pub const MEMBER_REMOVAL: u32 = 10_017;
 /// A tag in a WriteTxnMarkers marker, with the offset of the commit or abort decision in the transaction coordinator's
 /// log. It is only sent together with [`MARKER_LEADER_EPOCHS`].
 pub const MARKER_DECISION: u32 = 10_003;

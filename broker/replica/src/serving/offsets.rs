@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use odradek_broker_core::partition::Reader;
+use odradek_broker_core::partition::{Isolation, Reader};
 use odradek_common::remote::RemoteHead;
 use odradek_common::time::Timestamp;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
@@ -96,9 +96,10 @@ impl ReplicaManager {
         id: TopicIdPartition,
         current_leader_epoch: LeaderEpoch,
         offset: Offset,
+        isolation: Isolation,
     ) -> Result<OldestUnread, PartitionError> {
         let partition = self.partition_map.required(id)?;
-        let local = partition.oldest_unread(current_leader_epoch, offset)?;
+        let local = partition.oldest_unread(current_leader_epoch, offset, isolation)?;
         let (Some(remote), Some(head), Some(tiers)) = (&self.remote, partition.remote_records(), partition.led_tiers())
         else {
             return Ok(local);

@@ -42,8 +42,8 @@ async fn list(v: &Visit) -> PageResult {
     let snapshot = v.console.watcher.ready().await;
     let mut held = BTreeMap::<i64, Vec<&GroupLag>>::new();
     for lag in snapshot.groups.iter().map(|group| &group.lag) {
-        if let Some(open) = blocker(lag) {
-            held.entry(open.producer_id).or_default().push(lag);
+        for producer_id in BTreeSet::from_iter(&lag.reached_producers) {
+            held.entry(*producer_id).or_default().push(lag);
         }
     }
     let held_by = |open: &TransactionDescription| held.get(&open.producer_id).map_or(&[][..], Vec::as_slice);
@@ -202,7 +202,7 @@ impl TransactionReaders {
         let snapshot = v.console.watcher.ready().await;
         let mut names: BTreeSet<String> =
             topics.iter().filter_map(|name| snapshot.topic(name)).flat_map(|topic| topic.groups.clone()).collect();
-        let waits = |lag: &GroupLag| blocker(lag).is_some_and(|open| open.producer_id == producer_id);
+        let waits = |lag: &GroupLag| lag.reached_producers.contains(&producer_id);
         let mut asked = Vec::from_iter(names.iter().cloned());
         asked.sort_by_cached_key(|name| !snapshot.group(name).is_some_and(|group| waits(&group.lag)));
         asked.truncate(READERS_MAX);

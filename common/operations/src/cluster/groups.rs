@@ -121,6 +121,9 @@ pub(crate) async fn oldest_unread(relay: &Relay, at: &proto::GroupOffset) -> Opt
         }
 
         for batch in Batches::new(data.records?.into_bytes()?).map_while(Result::ok) {
+            if fetch_offset >= at.log_end? {
+                return Some(own::ALL_READ);
+            }
             let mut records = batch.records(DECOMPRESSED_BYTES_MAX).ok()?.map_while(Result::ok);
             if !batch.header.attributes.is_control()
                 && let Some(record) = records.find(|record| record.offset.0 >= fetch_offset)

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use odradek_client::error::{ClientError, ErrorKind};
+use odradek_client::kafka::Isolation;
 use odradek_client::kafka::relaying::refusal;
 use odradek_client::relay::groups::survey::LogStart;
 use odradek_client::relay::groups::{self, CONSUMERS, SHARE, STREAMS, survey};
@@ -253,7 +254,7 @@ impl LagSurvey {
 
     async fn read_timestamps(&mut self, relay: &Relay, missing: BTreeMap<RecordPosition, GroupOffset>) {
         let asked = missing.iter().map(|((_, _, offset), one)| (partition(one), *offset)).collect();
-        let found = survey::oldest_unread(relay, asked).await;
+        let found = survey::oldest_unread(relay, asked, Isolation::ReadUncommitted).await;
         let mut unanswered = Vec::new();
         self.effort += LOOKUP_EFFORT * found.len();
         for (position, one) in missing {
@@ -318,16 +319,36 @@ async fn open_transactions(relay: &Relay, groups: &BTreeMap<String, DescribeGrou
     let oldest = partitions.into_iter().filter_map(|at| {
         let (first_offset, producer_id) =
             at.producers.iter().filter_map(|one| Some((one.transaction_start_offset?, one.producer_id))).min()?;
-        Some((
-            (at.topic, at.partition),
-            OpenTransaction { transactional_id: None, producer_id, first_offset, started_ms: None },
-        ))
+        let open = OpenTransaction { producer_id, first_offset, reached_from: first_offset, ..Default::default() };
+        Some(((at.topic, at.partition), open))
     });
     let mut open: OpenTransactions = oldest.collect();
     if !open.is_empty() {
         name_owners(relay, &mut open).await;
+        find_reached(relay, &mut open, groups).await;
     }
     open
+}
+
+/// Finds the committed offsets that only markers and aborted records separate from an open transaction. A consumer
+/// never sees those, so one that commits each record stays before them.
+async fn find_reached(relay: &Relay, open: &mut OpenTransactions, groups: &BTreeMap<String, DescribeGroupResponse>) {
+    let before = groups.values().flat_map(|group| &group.offsets).filter_map(|one| {
+        let end = open.get(&(one.topic.clone(), one.partition))?.first_offset;
+        let committed = one.committed.filter(|committed| *committed < end)?;
+        Some(((partition(one), committed), GroupOffset { log_end: Some(end), ..one.clone() }))
+    });
+    let before = BTreeMap::from_iter(before);
+    let found = survey::oldest_unread(relay, before.keys().cloned().collect(), Isolation::ReadCommitted).await;
+    for (position, one) in before {
+        let timestamp = match found.get(&position) {
+            Some(timestamp) => Some(*timestamp),
+            None => super::groups::oldest_unread(relay, &one).await,
+        };
+        if let (Some(own::ALL_READ), Some(open)) = (timestamp, open.get_mut(&(one.topic, one.partition))) {
+            open.reached_from = open.reached_from.min(position.1);
+        }
+    }
 }
 
 async fn name_owners(relay: &Relay, open: &mut OpenTransactions) {

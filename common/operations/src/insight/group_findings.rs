@@ -6,7 +6,7 @@ use odradek_common::unread::ABANDONED_MS;
 
 use super::evidence::HealthVerdict;
 use super::health::{FindingSubject, HealthFinding};
-use super::lag::{GroupLag, LagReason, command};
+use super::lag::{GroupLag, command};
 use super::{ReaderClock, span};
 
 /// The most groups listed individually for each kind of problem. Any further ones are counted in a single finding.
@@ -38,13 +38,7 @@ impl GroupLag {
     }
 
     pub(super) fn is_meant_to_run(&self, late_ms: i64, now_ms: i64) -> bool {
-        // If the time at which the group stopped is unknown, estimate it from the age of its oldest unread record.
-        let idle_ms = match self.reason {
-            LagReason::NoMembers { since_ms } => since_ms.map(|since| now_ms - since).or(self.lag_ms),
-            LagReason::Standalone { committed_at_ms, .. } => committed_at_ms.map(|at| now_ms - at).or(self.lag_ms),
-            _ => None,
-        };
-        idle_ms < Some(late_ms.saturating_add(ABANDONED_MS))
+        self.idle_since_ms.is_none_or(|since| now_ms.saturating_sub(since) < late_ms.saturating_add(ABANDONED_MS))
     }
 }
 
@@ -153,7 +147,6 @@ mod tests {
         assert_eq!(judged("consumer", &[&[all]]), "Bad: up to 9,900 records of orders were deleted unread");
         let some = "up to 100 records of orders were deleted unread";
         for (member, age_ms, expected) in [
-            ("", 9 * HOUR, format!("Bad: {some}; no members")),
             ("", HOUR / 2, format!("Bad: [late] g is at least 30 min behind on orders: {some}; no members")),
             ("a", 9 * HOUR, format!("Bad: [lost] g: {some}; members are behind on 1 of 1 partitions")),
         ] {
@@ -242,17 +235,32 @@ mod tests {
     #[test]
     fn commits_without_members_are_consumers_that_use_assign() {
         let at = |member, committed| [(member, Some(committed), 0, 900, NOW - 9 * HOUR)];
-        let running =
-            "Bad: [late] g is 9 h behind on orders: commits without members, as with assign(); the last at +0s";
+        let late = |why: &str| format!("Bad: [late] g is 9 h behind on orders: {why}");
+        let running = &late("commits without members, as with assign(); the last at +0s");
         for (protocol_type, surveys, expected) in [
-            ("", &[at("", 1)][..], "Bad: no members; consumers that use assign() may run"),
-            ("", &[at("", 1), at("", 1)], "Bad: no members, and no commit within 10 min"),
+            ("", &[at("", 1)][..], &*late("no members; consumers that use assign() may run")),
+            ("", &[at("", 1), at("", 1)], &late("no members, and no commit within 10 min")),
             ("", &[at("", 1), at("", 2)], running),
             ("consumer", &[at("", 1), at("", 2)], running),
-            ("consumer", &[at("a", 1), at("", 2)], "Bad: no members"),
+            ("consumer", &[at("a", 1), at("", 2)], &late("no members")),
         ] {
             let surveys: Vec<&[Partition]> = surveys.iter().map(|survey| &survey[..]).collect();
             assert_eq!(judged(protocol_type, &surveys), expected);
+        }
+    }
+
+    #[test]
+    fn only_the_times_that_the_coordinator_stores_show_that_a_group_is_abandoned() {
+        let [recently, long_ago] = [Some(NOW - 360_000), Some(NOW - 2 * HOUR)];
+        for (emptied_ms, committed_ms, is_late) in
+            [(recently, long_ago, true), (long_ago, recently, true), (None, None, true), (long_ago, long_ago, false)]
+        {
+            let lag_ms = Some(3 * HOUR);
+            let offset = GroupOffset { committed: Some(0), log_end: Some(5), lag: Some(5), lag_ms, ..Default::default() };
+            let history = Some(GroupHistory { emptied_ms, committed_ms, ..Default::default() });
+            let group = &DescribeGroupResponse { offsets: vec![offset], history, ..Default::default() };
+            let facts = GroupFacts { group, earlier: None, transactions: &Default::default(), watch: &Default::default() };
+            assert_eq!(facts.explain_at(NOW).trouble(300_000, NOW), is_late.then_some(GroupTrouble::Late));
         }
     }
 }

@@ -746,13 +746,13 @@ mod tests {
             lag_ms: Some(840_000),
             topic: Some("orders".to_owned()),
             reason: crate::insight::lag::LagReason::NoMembers { since_ms },
+            idle_since_ms: since_ms,
             age: odradek_common::unread::UnreadAge::exactly(840_000),
             ..Default::default()
         };
         assert!(needs_person(&group("undated", None), 300_000, CLOCK));
         let groups = vec![
             group("old", Some(0)),
-            GroupLag { lag_ms: Some(9_000_000), ..group("batch", None) },
             group("-a b", Some(CLOCK.now_ms - 900_000)),
         ];
         assert_eq!(

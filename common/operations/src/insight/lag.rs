@@ -1,9 +1,9 @@
-//! Assesses a group: its lag with the most likely cause, the records that it has lost, and what is unknown.
+//! Assesses a group: its lag with the evidence that explains it, the records that it has lost, and what is unknown.
 //!
 //! `status`, `group why`, and the console's pages, charts and alarms all get this from [`GroupFacts::explain_at`].
 //!
-//! The cause is determined for the partition that lags most. Causes outside the consumers are checked before the
-//! consumers' speed.
+//! The reason describes the partition that lags most. It states what was observed, and names a cause only if that is
+//! proven. Obstacles outside the consumers are checked before the consumers' speed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use odradek_client::text::units::count;
 use odradek_client::text::{counted, quote};
 use odradek_common::ErrorCode;
 use odradek_common::unread::UnreadAge;
-use odradek_proto::admin::{DescribeGroupResponse, GroupOffset, Rebalance};
+use odradek_proto::admin::{DescribeGroupResponse, GroupOffset};
 use serde::Serialize;
 
 use super::evidence::HealthVerdict;
@@ -23,25 +23,26 @@ use super::{ReaderClock, span};
 /// A time lag below this is normal. Consumers commit every 5 s by default, so even a healthy member appears to lag by
 /// several seconds.
 pub(super) const NORMAL_MS: i64 = 10_000;
-/// A single member is blamed only if it lags at least this many times more than every other member.
+/// A single member is named only if it lags at least this many times more than every other member.
 const OUTLIER_FACTOR: i64 = 5;
-/// The fewest rebalances that count as a rebalance loop. Only those count in which the group lost a member, or a member
-/// requested another assignment.
-const LOOP_SETBACKS_MIN: usize = 3;
-/// The longest pause between two rebalances of one loop. It exceeds the default `max.poll.interval.ms`, after which a
-/// stuck member leaves.
-const LOOP_PAUSE_MAX_MS: i64 = 360_000;
+/// A late group's rebalances within this time are mentioned, if there are at least `REBALANCES_MIN`. It exceeds three
+/// times the default `max.poll.interval.ms`, after which a stuck member leaves.
+pub const RECENT_MS: i64 = 1_200_000;
+const REBALANCES_MIN: usize = 3;
 /// A group that existed for less than this is treated as a throwaway, such as a console consumer's.
 const THROW_AWAY_MS: i64 = 300_000;
 
 /// The oldest open transaction of a partition. `read_committed` consumers stop at its first offset.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct OpenTransaction {
     /// `None` if no coordinator reports the transaction.
     pub transactional_id: Option<String>,
     pub producer_id: i64,
     pub first_offset: i64,
     pub started_ms: Option<i64>,
+    /// The lowest committed offset from which only markers and aborted records are known to precede the transaction.
+    #[serde(skip)]
+    pub reached_from: i64,
 }
 
 /// The oldest open transaction of each partition, by topic and partition index.
@@ -57,7 +58,7 @@ pub struct GroupFacts<'a> {
     pub watch: &'a GroupWatch,
 }
 
-/// The most likely cause of a group's lag. All rates are in records per second.
+/// What explains a group's lag. All rates are in records per second.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum LagReason {
@@ -88,14 +89,8 @@ pub enum LagReason {
     },
     /// A streams group assigns no tasks, because a topic of its topology is missing or has the wrong partition count.
     NotReady,
-    /// The group keeps rebalancing.
-    RebalanceLoop {
-        count: usize,
-        since_ms: i64,
-        /// The instance ID or client ID that caused most of these rebalances.
-        member: Option<String>,
-    },
     Unassigned,
+    /// The group has read everything before an open transaction.
     OpenTransaction(OpenTransaction),
     /// Records of a share group are held back because their dead letters cannot be written.
     Held {
@@ -111,16 +106,13 @@ pub enum LagReason {
     },
     /// The lag is no more than the normal interval between commits explains.
     Reading,
-    SlowMember {
+    /// One member lags much more than the others. Whether it is slow or has more to read is not known.
+    #[serde(rename = "slow_member")]
+    OneMember {
         member: String,
+        partitions: usize,
         rate: Option<u64>,
         others_rate: Option<u64>,
-    },
-    /// One member reads faster than the others, but its partitions receive more records.
-    BusyMember {
-        member: String,
-        rate: u64,
-        others_rate: u64,
     },
     Stalled {
         observed_ms: i64,
@@ -209,6 +201,15 @@ pub struct GroupLag {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deleted_on_request: Option<RecordLoss>,
     pub doubt: Option<LagDoubt>,
+    /// The number of rebalances within [`RECENT_MS`], if the group is late and there were several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recent_rebalances: Option<usize>,
+    /// The producer IDs of the open transactions that the group has reached, in any partition.
+    #[serde(skip)]
+    pub reached_producers: Vec<i64>,
+    /// The time since which the group is known to have had neither members nor commits.
+    #[serde(skip)]
+    pub idle_since_ms: Option<i64>,
     /// True if the data loss ledger has an unacknowledged loss for this group. If the coordinator does not report that,
     /// as without a ledger or after it has overflowed, true if a member is assigned a partition with `loss`.
     #[serde(skip)]
@@ -301,12 +302,6 @@ fn doubt(partitions: &[JudgedPartition<'_>]) -> Option<LagDoubt> {
 }
 
 impl GroupFacts<'_> {
-    /// Like [`Self::explain_at`], but without the current time, so a rebalance loop is detected only while a rebalance
-    /// is running.
-    pub fn explain(&self) -> GroupLag {
-        self.explain_at(i64::MAX)
-    }
-
     pub fn explain_at(&self, now_ms: i64) -> GroupLag {
         let group = self.group;
         let mut lag = GroupLag {
@@ -357,6 +352,9 @@ impl GroupFacts<'_> {
         let is_held = partitions.iter().any(|(one, standing)| standing.lost > Some(0) && !one.member_id.is_empty());
         lag.is_loss_open =
             group.history.as_ref().and_then(|history| history.open_losses).map_or(is_held, |open| open > 0);
+        lag.recent_rebalances = if is_late(standing) { self.recent_rebalances(now_ms) } else { None };
+        lag.reached_producers = group.offsets.iter().filter_map(|one| Some(self.reached(one)?.producer_id)).collect();
+        lag.idle_since_ms = self.idle_since_ms();
         lag.is_throw_away = self.lifetime_ms().is_some_and(|lifetime_ms| lifetime_ms < THROW_AWAY_MS);
         lag
     }
@@ -371,14 +369,7 @@ impl GroupFacts<'_> {
     }
 
     fn reason(&self, worst: &GroupOffset, standing: PartitionStanding, now_ms: i64) -> LagReason {
-        let last = self.group.history.as_ref().and_then(|history| history.rebalances.last());
-        let since = |outcome: &str| last.filter(|last| last.outcome == outcome).map(|last| last.at_ms);
-        let transaction = self.transactions.get(&(worst.topic.clone(), worst.partition));
-        // A consumer that is blocked by the transaction has committed its first offset, or the one before if that is
-        // the previous transaction's marker. A later commit shows that the group reads uncommitted records.
-        let blocks = |open: &&OpenTransaction| {
-            worst.committed.is_some_and(|offset| (open.first_offset - 1..=open.first_offset).contains(&offset))
-        };
+        let history = self.group.history.as_ref();
         let queue = QueueTotals::of(&self.group.offsets).unwrap_or_default();
 
         if worst.log_end.is_none() {
@@ -389,16 +380,13 @@ impl GroupFacts<'_> {
             LagReason::CaughtUp
         } else if queue.held > 0 && (queue.letters == 0 || is_late(standing)) {
             LagReason::Held { records: queue.held }
-        } else if let Some(open) = transaction.filter(blocks) {
+        } else if let Some(open) = self.reached(worst) {
             LagReason::OpenTransaction(open.clone())
-        } else if is_late(standing)
-            && let Some(repeated) = self.rebalance_loop(now_ms)
-        {
-            repeated
         } else if self.group.members.is_empty() {
-            self.standalone(now_ms).unwrap_or(LagReason::NoMembers { since_ms: since("empty") })
+            self.standalone(now_ms).unwrap_or(LagReason::NoMembers { since_ms: history.and_then(|it| it.emptied_ms) })
         } else if self.group.state != "Stable" {
-            LagReason::Rebalancing { since_ms: since("open") }
+            let running = history.and_then(|it| it.rebalances.last()).filter(|last| last.outcome == "open");
+            LagReason::Rebalancing { since_ms: running.map(|running| running.at_ms) }
         } else if worst.member_id.is_empty() {
             LagReason::Unassigned
         } else if let Some(failing) = queue.failing(worst, is_late(standing)) {
@@ -408,7 +396,7 @@ impl GroupFacts<'_> {
         } else if worst.committed.is_none() {
             LagReason::Uncommitted
         } else if self.group.r#type == SHARE {
-            // Members of a share group share their partitions, so no single one can be blamed.
+            // Members of a share group share their partitions, so no single one can stand out.
             self.all_members()
         } else {
             self.one_member(worst).unwrap_or_else(|| self.all_members())
@@ -419,51 +407,37 @@ impl GroupFacts<'_> {
         self.group.state == "NotReady"
     }
 
-    /// Returns `Standalone` if a group without members seems to be used with `assign()`: either no member has ever
-    /// joined, so it has no protocol type, or it was seen committing.
+    /// Returns true if a group without members may be used with `assign()`: either no member has ever joined, so it has
+    /// no protocol type, or it was seen committing.
+    fn may_be_standalone(&self) -> bool {
+        self.group.protocol_type.is_empty() || self.watch.committed_at_ms.is_some() && self.group.r#type != SHARE
+    }
+
     fn standalone(&self, now_ms: i64) -> Option<LagReason> {
         let committed_at_ms = self.watch.committed_at_ms;
         let observed_ms = self.watch.empty_since_ms.map_or(0, |since| now_ms.saturating_sub(since).max(0));
-        let is_standalone =
-            self.group.protocol_type.is_empty() || committed_at_ms.is_some() && self.group.r#type != SHARE;
-        is_standalone.then_some(LagReason::Standalone { committed_at_ms, observed_ms })
+        self.may_be_standalone().then_some(LagReason::Standalone { committed_at_ms, observed_ms })
     }
 
-    /// Returns `RebalanceLoop` if the latest rebalances follow each other closely and the pattern has not stopped.
-    fn rebalance_loop(&self, now_ms: i64) -> Option<LagReason> {
-        let all = &self.group.history.as_ref()?.rebalances;
-        let pause_after = |one: &Rebalance, at_ms: i64| at_ms.saturating_sub(one.at_ms.saturating_add(one.took_ms));
-        let pauses = all.windows(2).rev().map(|pair| pause_after(&pair[0], pair[1].at_ms));
-        let pauses: Vec<i64> = pauses.take_while(|pause| *pause <= LOOP_PAUSE_MAX_MS).collect();
-        let run = &all[all.len().checked_sub(pauses.len() + 1)?..];
-        let last = all.last()?;
-        let continues = last.outcome == "open" || pause_after(last, now_ms) <= 2 * pauses.iter().max()? + NORMAL_MS;
+    /// Returns the open transaction before which the group has read everything in this partition. A later commit shows
+    /// that the group reads uncommitted records, and a group whose members have gone waits for nothing.
+    fn reached(&self, offset: &GroupOffset) -> Option<&OpenTransaction> {
+        let open = self.transactions.get(&(offset.topic.clone(), offset.partition))?;
+        let has_reader = !self.group.members.is_empty() || self.may_be_standalone();
+        (has_reader && (open.reached_from..=open.first_offset).contains(&offset.committed?)).then_some(open)
+    }
 
-        // Joins are normal for a growing group, and leaves are normal for a recurring job whose group is now empty.
-        // Neither indicates a loop.
-        let is_setback = |why: &str| {
-            if self.group.members.is_empty() {
-                why.ends_with("timeout")
-            } else {
-                !matches!(why, "join" | "topics" | "coordinator-load")
-            }
-        };
+    /// Takes the time from the coordinator, which stores it. Without that, only the surveys' own observation counts.
+    fn idle_since_ms(&self) -> Option<i64> {
+        let stored = self.group.history.as_ref().and_then(|history| history.emptied_ms.max(history.committed_ms));
+        let since_ms = stored.or(self.watch.empty_since_ms.max(self.watch.committed_at_ms));
+        if self.group.members.is_empty() { since_ms } else { None }
+    }
 
-        let mut setbacks = 0;
-        let mut by_member = BTreeMap::<&str, usize>::new();
-        for rebalance in run {
-            let causes = rebalance.causes.iter().filter(|cause| is_setback(&cause.why));
-            let names: BTreeSet<_> = causes.map(|one| one.instance_id.as_deref().unwrap_or(&one.client_id)).collect();
-            setbacks += usize::from(!names.is_empty());
-            names.into_iter().for_each(|name| *by_member.entry(name).or_default() += 1);
-        }
-
-        let member = by_member.into_iter().find(|(name, count)| !name.is_empty() && count * 2 > setbacks);
-        (continues && setbacks >= LOOP_SETBACKS_MIN).then(|| LagReason::RebalanceLoop {
-            count: run.len(),
-            since_ms: run[0].at_ms,
-            member: member.map(|(name, _)| name.to_owned()),
-        })
+    fn recent_rebalances(&self, now_ms: i64) -> Option<usize> {
+        let all = self.group.history.as_ref()?.rebalances.iter();
+        let count = all.filter(|one| one.outcome != "loaded" && now_ms.saturating_sub(one.at_ms) < RECENT_MS).count();
+        (count >= REBALANCES_MIN).then_some(count)
     }
 
     fn assigned(&self) -> impl Iterator<Item = &GroupOffset> {
@@ -478,14 +452,12 @@ impl GroupFacts<'_> {
             return None;
         }
         let peers = others().map(|offset| &offset.member_id).collect::<BTreeSet<_>>().len();
-        let rate = self.rate(is_own, |offset| offset.committed).map(|rate| rate.round() as u64);
         let others_rate = self.rate(|offset| !is_own(offset), |offset| offset.committed);
-        let member = self.name_of(&worst.member_id);
-        Some(match (rate, others_rate.map(|sum| (sum / peers as f64).round() as u64)) {
-            (Some(rate), Some(others_rate)) if rate > others_rate => {
-                LagReason::BusyMember { member, rate, others_rate }
-            }
-            (rate, others_rate) => LagReason::SlowMember { member, rate, others_rate },
+        Some(LagReason::OneMember {
+            member: self.name_of(&worst.member_id),
+            partitions: self.assigned().filter(|offset| is_own(offset)).count(),
+            rate: self.rate(is_own, |offset| offset.committed).map(|rate| rate.round() as u64),
+            others_rate: others_rate.map(|sum| (sum / peers as f64).round() as u64),
         })
     }
 
@@ -571,7 +543,7 @@ impl GroupLag {
 
     /// Returns true if read and write rates would make the cause of the lag more precise.
     pub fn needs_rates(&self) -> bool {
-        matches!(self.reason, LagReason::Behind { .. } | LagReason::SlowMember { rate: None, .. })
+        matches!(self.reason, LagReason::Behind { .. } | LagReason::OneMember { rate: None, .. })
     }
 
     /// Returns true if a second survey would explain the lag better.
@@ -602,12 +574,13 @@ impl GroupLag {
         let reason = (!is_told).then(|| self.reason_text(clock));
         let delayed = self.delayed.map(|records| format!("{} not due yet", counted(records as usize, "record")));
         let events = self.queue.iter().flat_map(|queue| queue.events(&self.reason)).map(|event| event.text());
-        [loss, requested, doubt, reason, delayed].into_iter().flatten().chain(events).collect::<Vec<_>>().join("; ")
+        let rebalances = self.recent_rebalances.map(|count| format!("{count} rebalances within {}", span(RECENT_MS)));
+        let parts = [loss, requested, doubt, reason, rebalances, delayed];
+        parts.into_iter().flatten().chain(events).collect::<Vec<_>>().join("; ")
     }
 
     fn reason_text(&self, clock: ReaderClock) -> String {
         let topic = self.topic.as_deref().unwrap_or_default();
-        let compared = |rate: &u64, others: &u64| format!("({} records/s, others {})", count(*rate), count(*others));
         match &self.reason {
             LagReason::NoCommits if self.is_share => "no start offsets".to_owned(),
             LagReason::Reading if self.is_share => "normal between delivery and acknowledgement".to_owned(),
@@ -638,10 +611,6 @@ impl GroupLag {
                 format!("no members, and no commit within {}", span(*observed_ms))
             }
             LagReason::Rebalancing { since_ms } => format!("rebalancing{}", clock.since(*since_ms)),
-            LagReason::RebalanceLoop { count, since_ms, member } => {
-                let cause = member.as_ref().map(|member| format!(", mostly because of {member}")).unwrap_or_default();
-                format!("rebalance loop: {count} rebalances{}{cause}", clock.since(Some(*since_ms)))
-            }
             LagReason::Unassigned => format!("no member reads {topic}"),
             LagReason::OpenTransaction(open) => {
                 let owner = open.transactional_id.clone().unwrap_or_else(|| format!("producer {}", open.producer_id));
@@ -664,12 +633,10 @@ impl GroupLag {
                 )
             }
             LagReason::Reading => "normal between two commits".to_owned(),
-            LagReason::SlowMember { member, rate: Some(rate), others_rate: Some(others) } => {
-                format!("one slow member: {member} {}", compared(rate, others))
-            }
-            LagReason::SlowMember { member, .. } => format!("one slow member: {member}"),
-            LagReason::BusyMember { member, rate, others_rate } => {
-                format!("one member receives most records: {member} {}", compared(rate, others_rate))
+            LagReason::OneMember { member, partitions, rate, others_rate } => {
+                let rates = rate.zip(*others_rate);
+                let rates = rates.map(|(own, others)| format!(", {} records/s, others {}", count(own), count(others)));
+                format!("one member lags: {member} ({}{})", counted(*partitions, "partition"), rates.unwrap_or_default())
             }
             LagReason::Stalled { observed_ms } => format!("no commit advanced within {}", span(*observed_ms)),
             LagReason::TooSlow { read_rate, write_rate } => {
@@ -698,9 +665,10 @@ impl GroupLag {
                 command("txn describe", id)
             }
             LagReason::OpenTransaction(_) => format!("odradek txn find-hanging --topic={}", quote(topic)),
-            LagReason::NoMembers { since_ms: Some(_) }
-            | LagReason::Rebalancing { since_ms: Some(_) }
-            | LagReason::RebalanceLoop { .. } => command("group describe --history", &self.group),
+            LagReason::NoMembers { since_ms: Some(_) } | LagReason::Rebalancing { since_ms: Some(_) } => {
+                command("group describe --history", &self.group)
+            }
+            _ if self.recent_rebalances.is_some() => command("group describe --history", &self.group),
             _ => command("group describe", &self.group),
         }
     }
@@ -722,7 +690,7 @@ pub fn command(words: &str, name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use odradek_proto::admin::{GroupHistory, GroupMember, RebalanceCause};
+    use odradek_proto::admin::{GroupHistory, GroupMember, Rebalance};
 
     use super::*;
     use crate::insight::CLOCK;
@@ -791,14 +759,14 @@ mod tests {
         }
     }
 
-    /// A transaction is open at offset 700 of partition 0.
+    /// A transaction is open at offset 700 of partition 0, after five markers and aborted records.
     fn why(group: &DescribeGroupResponse, earlier: Option<&DescribeGroupResponse>) -> String {
         let transactional_id = Some("pay-3".to_owned());
         let started_ms = Some(CLOCK.now_ms - 3_000);
-        let open = OpenTransaction { transactional_id, producer_id: 1, first_offset: 700, started_ms };
+        let open = OpenTransaction { transactional_id, producer_id: 1, first_offset: 700, started_ms, reached_from: 695 };
         let transactions = &[(("orders".to_owned(), 0), open)].into();
         let earlier = earlier.map(|earlier| (earlier, 10_000));
-        GroupFacts { group, earlier, transactions, watch: &GroupWatch::default() }.explain().why(CLOCK)
+        GroupFacts { group, earlier, transactions, watch: &GroupWatch::default() }.explain_at(CLOCK.now_ms).why(CLOCK)
     }
 
     #[test]
@@ -808,12 +776,14 @@ mod tests {
             (&[("", 5, 5, 0)], "caught up"),
             (&[("", 0, 5, 60)], "no members"),
             (&[("a", 0, 5, 4), ("b", 5, 5, 0)], "normal between two commits"),
-            (&[("a", 0, 5, 60), ("b", 4, 5, 2), ("", 0, 5, 9_000)], "one slow member: a"),
+            (&[("a", 0, 5, 60), ("b", 4, 5, 2), ("", 0, 5, 9_000)], "one member lags: a (1 partition)"),
             (&[("a", 0, 5, 60), ("b", 0, 5, 50)], "members are behind on 2 of 2 partitions"),
             (&[("a", 5, 5, 0), ("", 0, 5, 50)], "no member reads orders"),
             (&[("a", 700, 800, 3)], "open transaction of pay-3 for 3 s"),
+            (&[("a", 695, 800, 60)], "open transaction of pay-3 for 3 s"),
+            (&[("", 700, 800, 60)], "no members"),
             (&[("a", 701, 800, 3)], "normal between two commits"),
-            (&[("a", 10, 800, 60)], "members are behind on 1 of 1 partitions"),
+            (&[("a", 694, 800, 60)], "members are behind on 1 of 1 partitions"),
         ] {
             assert_eq!(why(&group(partitions), None), expected, "{partitions:?}");
         }
@@ -823,10 +793,9 @@ mod tests {
     fn two_descriptions_give_rates() {
         let earlier = group(&[("a", 0, 1_000, 60), ("b", 0, 1_000, 60)]);
         for (partitions, expected) in [
-            ([("a", 100, 1_000, 60), ("b", 1_000, 1_000, 0)], "one slow member: a (10 records/s, others 100)"),
             (
-                [("a", 5_000, 9_000, 60), ("b", 1_000, 1_000, 0)],
-                "one member receives most records: a (500 records/s, others 100)",
+                [("a", 100, 1_000, 60), ("b", 1_000, 1_000, 0)],
+                "one member lags: a (1 partition, 10 records/s, others 100)",
             ),
             ([("a", 0, 1_000, 70), ("b", 0, 1_000, 70)], "no commit advanced within 10 s"),
             ([("a", 50, 1_100, 60), ("b", 50, 1_100, 60)], "members read 10 records/s, producers write 20"),
@@ -883,48 +852,27 @@ mod tests {
     }
 
     #[test]
-    fn the_history_dates_a_reason() {
-        for (member, state, outcome, expected) in [
-            ("", "Empty", "empty", "no members since -90s"),
-            ("", "Empty", "loaded", "no members"),
-            ("a", "Reconciling", "open", "rebalancing since -90s"),
-        ] {
-            let last = Rebalance { at_ms: CLOCK.now_ms - 90_000, outcome: outcome.to_owned(), ..Default::default() };
-            let history = Some(GroupHistory { rebalances: vec![last], ..Default::default() });
-            let group = DescribeGroupResponse { state: state.to_owned(), history, ..group(&[(member, 0, 5, 60)]) };
-            assert_eq!(why(&group, None), expected);
-        }
+    fn a_member_with_two_of_three_even_partitions_shows_its_share() {
+        let earlier = group(&[("a", 0, 1_000, 60), ("a", 0, 1_000, 60), ("b", 1_000, 1_000, 0)]);
+        let later = group(&[("a", 750, 2_000, 60), ("a", 750, 2_000, 60), ("b", 2_000, 2_000, 0)]);
+        assert_eq!(why(&later, Some(&earlier)), "one member lags: a (2 partitions, 150 records/s, others 100)");
     }
 
     #[test]
-    fn repeated_setbacks_are_a_loop_while_their_rhythm_continues() {
-        let looping = "rebalance loop: 4 rebalances since";
-        let behind = "members are behind";
-        for (member, why, pause_s, quiet_s, expected) in [
-            ("a", "session-timeout", 45, 30, "rebalance loop: 4 rebalances since -165s, mostly because of flaky"),
-            ("a", "leave", 300, 299, looping),
-            ("", "rebalance-timeout", 300, 10, looping),
-            ("a", "leave", 5, 60, behind),
-            ("a", "leave", 3_600, 1, behind),
-            ("a", "join", 5, 1, behind),
-            ("", "leave", 5, 1, "no members"),
+    fn the_history_dates_a_reason_and_counts_recent_rebalances() {
+        let behind = "members are behind on 1 of 1 partitions";
+        for (member, state, outcome, ages_s, expected) in [
+            ("", "Empty", "loaded", &[10][..], "no members since -90s"),
+            ("a", "Reconciling", "open", &[90], "rebalancing since -90s"),
+            ("a", "Stable", "stable", &[30, 20, 10], &format!("{behind}; 3 rebalances within 20 min")),
+            ("a", "Stable", "stable", &[3_000, 20, 10], behind),
         ] {
-            let rebalance = |earlier: i64| Rebalance {
-                at_ms: CLOCK.now_ms - (quiet_s + earlier * pause_s) * 1_000,
-                causes: vec![RebalanceCause { why: why.into(), client_id: "flaky".into(), ..Default::default() }],
-                ..Default::default()
-            };
-            let history =
-                Some(GroupHistory { rebalances: (0..4).rev().map(rebalance).collect(), ..Default::default() });
-            let group = &DescribeGroupResponse { history, ..group(&[(member, 0, 5, 600)]) };
-            let facts = GroupFacts {
-                group,
-                earlier: None,
-                transactions: &OpenTransactions::new(),
-                watch: &GroupWatch::default(),
-            };
-            let said = facts.explain_at(CLOCK.now_ms).why(CLOCK);
-            assert!(said.starts_with(expected), "{why} every {pause_s} s: {said}");
+            let at = |age_s: &i64| CLOCK.now_ms - age_s * 1_000;
+            let rebalance = |age_s| Rebalance { at_ms: at(age_s), outcome: outcome.to_owned(), ..Default::default() };
+            let rebalances = ages_s.iter().map(rebalance).collect();
+            let history = Some(GroupHistory { rebalances, emptied_ms: Some(at(&90)), ..Default::default() });
+            let group = DescribeGroupResponse { state: state.to_owned(), history, ..group(&[(member, 0, 5, 60)]) };
+            assert_eq!(why(&group, None), expected);
         }
     }
 

@@ -162,7 +162,7 @@ impl ClassicGroup {
             self.check_member(&id, instance_id)?;
         }
 
-        let why = if member.member_id.is_empty() { CauseKind::Removed } else { CauseKind::Left };
+        let why = CauseKind::of_leave(member);
         self.trace_member(why, &id, member.reason.as_deref().unwrap_or_default());
         let reason = member.reason.as_deref().unwrap_or("not provided");
         turn.note_of_group(&self.id, format!("{id} leaves; client reason: {reason}"));

@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use odradek_wire::leave_group_request::MemberIdentity;
+use odradek_wire::{RawTaggedField, own};
+
 use super::{MOVES_MAX, OVERHEAD_BYTES, PARTITIONS_MAX, TEXT_MAX};
 
 /// The kind of event that makes a group rebalance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CauseKind {
     Joined,
-    /// The member left, or an operator removed it with a request that names member IDs.
     Left,
-    /// An operator removed a static member by its instance id.
+    /// An operator removed the member.
     Removed,
     /// A static member has left temporarily, and keeps its partitions until its session expires.
     Away,
@@ -42,6 +44,18 @@ pub enum CauseKind {
 }
 
 impl CauseKind {
+    /// Tells a member that leaves from one that an operator removes, by the tagged `fields` of the request.
+    pub fn of_departure(fields: &[RawTaggedField]) -> Self {
+        if own::field(fields, own::MEMBER_REMOVAL).is_some() { Self::Removed } else { Self::Left }
+    }
+
+    /// Like [`Self::of_departure`], but also recognises Kafka's admin client, which omits the member ID or gives its
+    /// default reason.
+    pub fn of_leave(member: &MemberIdentity) -> Self {
+        let is_admin = member.member_id.is_empty() || member.reason.as_deref() == Some("member was removed by an admin");
+        if is_admin { Self::Removed } else { Self::of_departure(&member.unknown_tagged_fields) }
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Self::Joined => "join",
@@ -204,7 +218,7 @@ impl RebalanceEntry {
 }
 
 /// The known rebalances of a group.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RebalanceHistory {
     /// The start of the history, in milliseconds since 1970 UTC. Unless the journal is disabled, every rebalance since
     /// then is in `entries` or counted in `dropped`.
@@ -215,6 +229,8 @@ pub struct RebalanceHistory {
     pub entries: Vec<RebalanceEntry>,
     /// The latest commit time among the group's stored offsets.
     pub committed_ms: Option<i64>,
+    /// When the last member went, if the group has had members and has none now.
+    pub emptied_ms: Option<i64>,
     pub first_due: Vec<crate::group::records::FirstDue>,
 }
 

@@ -379,7 +379,7 @@ impl Journals {
         };
 
         let mut history =
-            RebalanceHistory { since_ms, dropped: 0, entries: Vec::new(), committed_ms: None, first_due: Vec::new() };
+            RebalanceHistory { since_ms, ..Default::default() };
         if !self.is_on() {
             return history;
         }

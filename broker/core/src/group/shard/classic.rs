@@ -220,7 +220,7 @@ impl GroupShard {
         }
 
         if !leaving.is_empty() {
-            let is_removal = request.members.iter().all(|member| member.member_id.is_empty());
+            let is_removal = request.members.iter().all(|member| CauseKind::of_leave(member) == CauseKind::Removed);
             let kind = if is_removal { CauseKind::Removed } else { CauseKind::Left };
             self.remove_members(id, &leaving, (kind, "have left"), turn);
         }

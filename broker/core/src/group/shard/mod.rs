@@ -237,7 +237,19 @@ impl GroupShard {
             Some(records::FirstDue { of, topic_id: offset.topic_id, committed: offset.offset, first_due })
         });
         let first_due = first_due.collect();
-        Some(Box::new(RebalanceHistory { committed_ms, first_due, ..self.journals.history(id, self.standing(id)?) }))
+        let standing = self.standing(id)?;
+        let emptied_ms = if standing.outcome == Some(RebalanceOutcome::Empty) { self.changed_ms(id) } else { None };
+        Some(Box::new(RebalanceHistory { committed_ms, emptied_ms, first_due, ..self.journals.history(id, standing) }))
+    }
+
+    /// Returns the stored time of the last change of a group's members, or `None` if it has never had any.
+    fn changed_ms(&self, id: &str) -> Option<i64> {
+        let classic = self.groups.get(id).filter(|group| group.protocol_type.is_some());
+        let changed_ms = (classic.map(|group| group.state_timestamp))
+            .or_else(|| Some(self.consumers.get(id)?.raised_ms))
+            .or_else(|| Some(self.shares.get(id)?.members.raised_ms))
+            .or_else(|| Some(self.streams.get(id)?.members.raised_ms));
+        changed_ms.filter(|time| *time >= 0)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Finds the timestamp of a consumer's oldest unread record, from which its lag in seconds is computed.
 //!
-//! That record is the first one at or after an offset and before the high watermark. Transaction markers and aborted
+//! That record is the first one at or after an offset that the consumer may read. Transaction markers and aborted
 //! records are skipped, because a consumer that has read everything may commit an offset before them.
 //!
 //! Usually one batch header has the timestamp, and it is read outside the partition's lock. A batch's records are
@@ -52,13 +52,14 @@ impl Partition {
         &self,
         current_leader_epoch: LeaderEpoch,
         offset: Offset,
+        isolation: Isolation,
     ) -> Result<OldestUnread, PartitionError> {
         let mut from = offset;
         let mut markers = 0;
         let mut aborted = 0;
         let mut transactions = Vec::new();
         while markers < MARKERS_MAX {
-            let slice = self.first_batch(current_leader_epoch, from, Reader::Client(Isolation::ReadUncommitted))?;
+            let slice = self.first_batch(current_leader_epoch, from, Reader::Client(isolation))?;
             let Some(slice) = slice else { return Ok(OldestUnread::AllRead) };
             from = from.max(slice.from);
 

@@ -67,10 +67,7 @@ pub async fn show(v: &Visit) -> PageResult {
 
 fn has_rates(reason: &LagReason) -> bool {
     use LagReason::*;
-    matches!(
-        reason,
-        SlowMember { rate: Some(_), .. } | BusyMember { .. } | Stalled { .. } | TooSlow { .. } | CatchingUp { .. }
-    )
+    matches!(reason, OneMember { rate: Some(_), .. } | Stalled { .. } | TooSlow { .. } | CatchingUp { .. })
 }
 
 fn action_url<A: Action>(group: &DescribeGroupResponse) -> Url {
@@ -124,23 +121,20 @@ fn against_loss(v: &Visit, group: &DescribeGroupResponse, lag: &GroupLag) -> Htm
 fn against_lag(v: &Visit, group: &DescribeGroupResponse, lag: &GroupLag, late_ms: i64) -> Option<Html> {
     let (step, detail) = remedy(v, lag)?;
     let topic = lag.topic.as_deref().unwrap_or_default();
+    let rebalances =
+        ui::button(&links::group(&group.group).fragment("rebalances"), v.t("Show the rebalances", "查看再均衡"));
     let next = match &lag.reason {
         LagReason::Unavailable { .. } => ui::button(&links::topic(topic), v.t("Show the topic", "查看主题")),
         LagReason::OpenTransaction(OpenTransaction { transactional_id, .. }) => {
             let url = transactional_id.as_deref().map_or_else(links::transactions, links::transaction);
             ui::button(&url, v.t("Show the transaction", "查看事务"))
         }
-        LagReason::Rebalancing { .. } | LagReason::RebalanceLoop { .. } => {
-            ui::button(&links::group(&group.group).fragment("rebalances"), v.t("Show the rebalances", "查看再均衡"))
-        }
+        LagReason::Rebalancing { .. } => rebalances,
         LagReason::Unassigned => {
             let url = action_url::<DeleteOffsets>(group).with("topic", topic);
             ui::action(v, &url, v.t("Delete offsets…", "删除位移…"))
         }
-        LagReason::SlowMember { member, .. } => {
-            let found = group.members.iter().find(|one| member_name(one) == member || one.member_id == *member);
-            found.map(|member| removal(v, group, member)).unwrap_or_default()
-        }
+        _ if lag.recent_rebalances.is_some() => rebalances,
         _ => html! {},
     };
 

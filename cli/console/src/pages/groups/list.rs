@@ -71,13 +71,18 @@ fn verdict(v: &Visit, snapshot: &ClusterSnapshot) -> (Html, String) {
     let limit = v.span_words(snapshot.late_ms);
     let lead = tr!(
         v,
-        "{all}, {active} with members. A group counts as lagging from {limit} on, unless its members left long ago.",
-        "共 {all}，其中 {active} 个有成员。落后 {limit}及以上才算落后，成员早已离开的组除外。"
+        "{all}, {active} with members. A group counts as lagging from {limit} on.",
+        "共 {all}，其中 {active} 个有成员。落后 {limit}及以上才算落后。"
     );
     let is_unknown = |group: &&GroupSummary| {
         matches!(group.lag.reason, LagReason::Unavailable { .. })
             || group.lag.members > 0 && group.lag.verdict(snapshot.late_ms) == HealthVerdict::Unknown
     };
+    let idle = snapshot.groups.iter().filter(|it| it.lag.lateness(snapshot.late_ms) == HealthVerdict::Bad).count();
+    if idle > 0 {
+        let groups = v.counted(idle, "group lags, and has|groups lag, and have", "个消费组");
+        return (text(&tr!(v, "{groups} been idle for over an hour", "{groups}落后，且已闲置一小时以上")), lead);
+    }
     match snapshot.groups.iter().filter(is_unknown).count() {
         0 => (text(v.t("No group is lagging", "没有消费组落后")), lead),
         unknown => {

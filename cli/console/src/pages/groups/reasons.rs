@@ -1,12 +1,12 @@
 //! Explains why a group is lagging: turns the findings of `insight::lag` into sentences in the user's language.
 
-use odradek_operations::insight::lag::{DoubtCause, GroupLag, LagDoubt, LagReason, RecordLoss};
+use odradek_operations::insight::lag::{DoubtCause, GroupLag, LagDoubt, LagReason, RECENT_MS, RecordLoss};
 use odradek_operations::insight::queue::{QueueEvent, QueueTotals};
 
 use crate::prelude::*;
 
 /// Returns the part of a headline that follows the group's name, such as
-/// `is 14 minutes behind because one member is slow`.
+/// `is 14 minutes behind because it has no members`.
 pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
     if let Some(loss) = &lag.loss {
         let records = at_most(v, loss.records);
@@ -40,9 +40,7 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
             return v.t("has finished all that is due", "已处理完所有到期记录").to_owned();
         }
         LagReason::NoCommits if lag.is_share => return v.t("has no start offset yet", "尚无起始位移").to_owned(),
-        LagReason::Stalled { .. } if lag.is_share => {
-            v.t(" because its members finish no record", "，因为成员不再确认记录")
-        }
+        LagReason::Stalled { .. } if lag.is_share => v.t(", and no record was finished", "，且没有记录处理完毕"),
         LagReason::NotReady => {
             return v.t("waits for the topics of its topology", "正在等待其拓扑所需的主题").to_owned();
         }
@@ -68,19 +66,15 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
         }
         LagReason::Unavailable { .. } => v.t(" because a partition cannot be read", "，因为有分区无法读取"),
         LagReason::NoMembers { .. } => v.t(" because it has no members", "，因为它没有成员"),
-        LagReason::Rebalancing { .. } => v.t(" because it is rebalancing", "，因为它正在再均衡"),
-        LagReason::RebalanceLoop { .. } => v.t(" because it rebalances repeatedly", "，因为它在反复再均衡"),
+        LagReason::Rebalancing { .. } => v.t(", and is rebalancing", "，且正在再均衡"),
         LagReason::Unassigned => v.t(" on a topic that no member reads", "，所涉主题没有成员在读"),
-        LagReason::OpenTransaction(_) => v.t(" because a transaction is open", "，因为有事务尚未结束"),
+        LagReason::OpenTransaction(_) => v.t(", at an open transaction", "，停在一个未结束的事务处"),
         LagReason::Held { .. } => v.t(" because dead letters cannot be written", "，因为死信无法写入"),
         LagReason::LocksExpire { .. } => v.t(" because locks expire", "，因为记录锁不断过期"),
         LagReason::Redelivered { .. } => v.t(" because deliveries fail", "，因为投递失败"),
-        LagReason::SlowMember { .. } => v.t(" because one member is slow", "，因为有一个成员很慢"),
-        LagReason::BusyMember { .. } => {
-            v.t(" because one member receives most records", "，因为大部分记录都落在一个成员上")
-        }
-        LagReason::Stalled { .. } => v.t(" because its members do not commit", "，因为成员不再提交位移"),
-        LagReason::TooSlow { .. } => v.t(" because producers are faster", "，因为生产快于消费"),
+        LagReason::OneMember { .. } => v.t(" on the partitions of one member", "，积压集中在一个成员的分区上"),
+        LagReason::Stalled { .. } => v.t(", and no offset has advanced", "，且没有位移前进"),
+        LagReason::TooSlow { .. } => v.t(", and is not catching up", "，且没有在追赶"),
         LagReason::CatchingUp { .. } => v.t(" and is catching up", "，正在追赶"),
         LagReason::Behind { .. } => "",
     };
@@ -100,7 +94,7 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
 
 /// Formats a difference of offsets as "up to N records", because it may include transaction markers and offsets removed
 /// by compaction.
-fn at_most(v: &Reader, offsets: i64) -> String {
+pub(super) fn at_most(v: &Reader, offsets: i64) -> String {
     let records = v.counted(offsets, "record", "条记录");
     if offsets == 1 { records } else { tr!(v, "up to {records}", "最多 {records}") }
 }
@@ -125,7 +119,11 @@ pub fn why(v: &Reader, lag: &GroupLag) -> String {
     let delayed = lag.delayed.map(|records| v.counted(records, "record is|records are", "条记录"));
     let delayed = delayed.map(|records| tr!(v, "{records} not due yet.", "{records}尚未到期。"));
     let events = lag.queue.iter().flat_map(|queue| queue.events(&lag.reason)).map(|it| event(v, it));
-    sentences.chain(delayed).chain(events).collect::<Vec<_>>().join(v.t(" ", ""))
+    let recent = v.span_words(RECENT_MS);
+    let rebalances = lag.recent_rebalances.map(|count| {
+        tr!(v, "The group has rebalanced {count} times in the last {recent}.", "最近 {recent}内再均衡了 {count} 次。")
+    });
+    sentences.chain(rebalances).chain(delayed).chain(events).collect::<Vec<_>>().join(v.t(" ", ""))
 }
 
 fn event(v: &Reader, event: QueueEvent) -> String {
@@ -282,8 +280,8 @@ fn reason(v: &Reader, lag: &GroupLag) -> String {
             let since = v.time_text(*since);
             tr!(
                 v,
-                "The last member left at {since}, so nothing reads {topic}.",
-                "最后一个成员已于 {since} 离开，{topic} 无人读取。"
+                "The group has had no member to read {topic} since {since}.",
+                "自 {since} 起，组内没有成员读取 {topic}。"
             )
         }
         LagReason::NoMembers { since_ms: None } => {
@@ -299,18 +297,6 @@ fn reason(v: &Reader, lag: &GroupLag) -> String {
         }
         LagReason::Rebalancing { since_ms: None } => {
             v.t("The members wait for their partitions.", "成员正在等待分区分配。").to_owned()
-        }
-        LagReason::RebalanceLoop { count, since_ms, member } => {
-            let count = v.number(*count);
-            let since = v.time_text(*since_ms);
-            let cause = member.as_deref().map(ui::plain);
-            let cause =
-                cause.map(|name| tr!(v, ", mostly because of {name}", "，主要由 {name} 引起")).unwrap_or_default();
-            tr!(
-                v,
-                "The group has rebalanced {count} times since {since}{cause}.",
-                "自 {since} 起已再均衡 {count} 次{cause}。"
-            )
         }
         LagReason::Unassigned => {
             tr!(
@@ -328,8 +314,8 @@ fn reason(v: &Reader, lag: &GroupLag) -> String {
             let age = age.map(|age| tr!(v, ", open for {age}", "（已持续 {age}）")).unwrap_or_default();
             tr!(
                 v,
-                "At offset {offset} of {topic}, the group waits for a transaction of {owner}{age}.",
-                "该组停在 {topic} 的位移 {offset}，等待 {owner} 的事务结束{age}。"
+                "The group has read {topic} up to offset {offset}, where a transaction of {owner} begins{age}.",
+                "该组已读到 {topic} 的位移 {offset}，{owner} 的事务从此处开始{age}。"
             )
         }
         LagReason::Held { records } => {
@@ -353,29 +339,20 @@ fn reason(v: &Reader, lag: &GroupLag) -> String {
 fn speed(v: &Reader, reason: &LagReason) -> String {
     let records = |rate: &u64| v.counted(*rate, "record", "条记录");
     match reason {
-        LagReason::SlowMember { member, rate: Some(rate), others_rate: Some(others) } => {
+        LagReason::OneMember { member, partitions, rate, others_rate } => {
             let member = ui::plain(member);
-            let rate = records(rate);
-            let others = v.number(*others);
-            tr!(
+            let partitions = v.counted(*partitions, "partition", "个分区");
+            let rates = rate.zip(*others_rate).map(|(rate, others)| {
+                let rate = records(&rate);
+                let others = v.number(others);
+                tr!(v, " It handles {rate} a second, and the others {others} each.", "它每秒处理 {rate}，其他成员各 {others} 条。")
+            });
+            let lead = tr!(
                 v,
-                "{member} handles {rate} a second; the others handle {others} each.",
-                "{member} 每秒处理 {rate}，其他成员各处理 {others} 条。"
-            )
-        }
-        LagReason::SlowMember { member, .. } => {
-            let member = ui::plain(member);
-            tr!(v, "{member} is much further behind than every other member.", "{member} 比其他所有成员都落后得多。")
-        }
-        LagReason::BusyMember { member, rate, others_rate } => {
-            let member = ui::plain(member);
-            let rate = records(rate);
-            let others = v.number(*others_rate);
-            tr!(
-                v,
-                "{member} falls behind although it handles {rate} a second, and the others only {others} each.",
-                "{member} 每秒处理 {rate}仍然落后，而其他成员各只需处理 {others} 条。"
-            )
+                "{member} has {partitions}, and is much further behind than every other member.",
+                "{member} 负责 {partitions}，比其他所有成员都落后得多。"
+            );
+            lead + &rates.unwrap_or_default()
         }
         LagReason::Stalled { observed_ms } => {
             let span = v.span_words(*observed_ms);
@@ -400,7 +377,7 @@ fn speed(v: &Reader, reason: &LagReason) -> String {
             tr!(
                 v,
                 "The members are behind on {late} of {all}, and none stands out.",
-                "{all}中有 {late} 个落后，没有哪个成员特别慢。"
+                "{all}中有 {late} 个落后，没有哪个成员特别突出。"
             )
         }
         _ => String::new(),
@@ -489,13 +466,6 @@ pub(super) fn remedy(v: &Reader, lag: &GroupLag) -> Option<(&'static str, &'stat
             ("Find the member that has not rejoined", "The group waits for it for up to max.poll.interval.ms."),
             ("找出尚未重新加入的成员", "该组最多等待它 max.poll.interval.ms。"),
         ),
-        LagReason::RebalanceLoop { .. } => v.t(
-            (
-                "Find out why members drop out",
-                "A member that is too slow for max.poll.interval.ms, or crashes, rejoins each time.",
-            ),
-            ("查明成员为何掉线", "处理时间超过 max.poll.interval.ms 或不断崩溃的成员，每次都会重新加入。"),
-        ),
         LagReason::Unassigned => v.t(
             (
                 "Delete the offsets of that topic",
@@ -507,23 +477,17 @@ pub(super) fn remedy(v: &Reader, lag: &GroupLag) -> Option<(&'static str, &'stat
             ("Check the producer of the transaction", "Consumers with read_committed wait until it commits or aborts."),
             ("检查该事务的生产者", "只读已提交记录的消费者会一直等到事务提交或中止。"),
         ),
-        LagReason::SlowMember { .. } => v.t(
-            ("Check the process and host of that member", "If you remove it, its partitions go to the other members."),
-            ("检查该成员的进程和主机", "移除它之后，它的分区会分给其他成员。"),
+        LagReason::OneMember { partitions: 1, .. } => v.t(
+            ("Check that member, and the traffic of its partition", "Only one member at a time reads a partition."),
+            ("检查该成员及其分区的流量", "一个分区同一时间只由一个成员读取。"),
         ),
-        LagReason::BusyMember { .. } => v.t(
-            (
-                "Spread the keys over more partitions",
-                "More members do not help while few partitions receive most records.",
-            ),
-            ("把键分散到更多分区", "只要记录集中在少数分区，增加成员就没有帮助。"),
+        LagReason::OneMember { .. } => v.t(
+            ("Check that member, or add consumers", "A further member can take over some of its partitions."),
+            ("检查该成员，或增加消费者", "新增的成员可以接管它的部分分区。"),
         ),
         LagReason::Stalled { .. } => v.t(
-            (
-                "Look at the next record of each lagging partition",
-                "Members often repeat a record that they cannot handle.",
-            ),
-            ("查看每个落后分区的下一条记录", "成员常常卡在一条无法处理的记录上。"),
+            ("Read the members' logs", "They may commit rarely, or be stuck. Each offset below links to the next record."),
+            ("查看成员的日志", "它们可能很少提交，也可能卡住了。下方的每个位移都链接到下一条记录。"),
         ),
         LagReason::TooSlow { .. } | LagReason::Behind { .. } => v.t(
             ("Add consumers, or make them faster", "A group can use up to one member for each partition."),
@@ -545,23 +509,18 @@ mod tests {
             producer_id: 1,
             first_offset: 7,
             started_ms: Some(0),
+            reached_from: 7,
         };
         let member = "billing-7".to_owned();
         for (reason, english, chinese, fact) in [
             (LagReason::NoMembers { since_ms: Some(0) }, "it has no members", "没有成员", "orders"),
             (
-                LagReason::SlowMember { member: member.clone(), rate: Some(310), others_rate: Some(2_900) },
-                "one member is slow",
-                "很慢",
+                LagReason::OneMember { member, partitions: 2, rate: Some(310), others_rate: Some(2_900) },
+                "of one member",
+                "一个成员",
                 "2,900",
             ),
-            (
-                LagReason::RebalanceLoop { count: 9, since_ms: 0, member: Some(member) },
-                "repeatedly",
-                "反复",
-                "billing-7",
-            ),
-            (LagReason::OpenTransaction(open), "a transaction is open", "事务", "pay-3"),
+            (LagReason::OpenTransaction(open), "an open transaction", "事务", "pay-3"),
             (
                 LagReason::Unavailable { partition: 41, error: "LEADER_NOT_AVAILABLE".to_owned() },
                 "no leader",

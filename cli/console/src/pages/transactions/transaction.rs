@@ -126,7 +126,7 @@ fn held_groups(v: &Visit, readers: &TransactionReaders) -> Html {
         .number(v.t("Lag in records", "落后记录数"), |lag| lag.lag.map(|lag| v.number(lag)).unwrap_or_default())
         .number(v.t("Lag in time", "落后时间"), |lag| lag.lag_ms.map(|ms| v.span(ms)).unwrap_or_default())
         .prefix("groups")
-        .empty(v.t("No group waits at this transaction.", "没有消费组在等待此事务。"));
+        .empty(v.t("No running group has committed up to this transaction.", "没有运行中的消费组提交到此事务处。"));
     html! {
         (table.render())
         @if !readers.others.is_empty() {

@@ -9,7 +9,7 @@ use odradek_proto::admin as proto;
 use odradek_wire::leave_group_request::MemberIdentity;
 use odradek_wire::{
     DeleteGroupsRequest, DeleteGroupsResponse, LeaveGroupRequest, ShareGroupHeartbeatRequest, Str,
-    StreamsGroupHeartbeatRequest,
+    StreamsGroupHeartbeatRequest, own,
 };
 
 use super::{GroupDetails, SHARE, STREAMS, ask_description, ask_existing, group_error};
@@ -109,7 +109,7 @@ impl RelayedChange for proto::RemoveGroupMembersRequest {
             member_id: Str::from(&row.member_id),
             group_instance_id: row.instance_id.as_ref().map(Str::from),
             reason: Some(reason.clone()),
-            ..Default::default()
+            unknown_tagged_fields: vec![own::numbers_field(own::MEMBER_REMOVAL, [])],
         });
         let request =
             LeaveGroupRequest { group_id: self.group().into(), members: members.collect(), ..Default::default() };
@@ -144,14 +144,15 @@ async fn leave_by_heartbeat(
     let group_id = Str::from(group);
     let member_id = Str::from(&row.member_id);
     let member_epoch = LEAVE_EPOCH;
+    let unknown_tagged_fields = vec![own::numbers_field(own::MEMBER_REMOVAL, [])];
     let code = if kind == SHARE {
-        let request = ShareGroupHeartbeatRequest { group_id, member_id, member_epoch, ..Default::default() };
+        let request = ShareGroupHeartbeatRequest { group_id, member_id, member_epoch, unknown_tagged_fields, ..Default::default() };
         let answer = relay.ask_coordinator(key, SHARE_HEARTBEAT, &request, |it| ErrorCode::from_code(it.error_code));
         answer.await?.response.error_code
     } else {
         let instance_id = row.instance_id.as_ref().map(Str::from);
         let request =
-            StreamsGroupHeartbeatRequest { group_id, member_id, member_epoch, instance_id, ..Default::default() };
+            StreamsGroupHeartbeatRequest { group_id, member_id, member_epoch, instance_id, unknown_tagged_fields, ..Default::default() };
         let answer = relay.ask_coordinator(key, STREAMS_HEARTBEAT, &request, |it| ErrorCode::from_code(it.error_code));
         answer.await?.response.error_code
     };

@@ -245,7 +245,7 @@ async fn ask_field<const N: usize>(
         let mut queries = BTreeMap::new();
         for (at, readers) in &readers {
             let starts = readers.iter().map(|(group, one)| (*group, one.committed()));
-            queries.insert(at.clone(), FieldQuery(RawTaggedField { tag, ..own::share_delays_field(starts) }));
+            queries.insert(at.clone(), FieldQuery::new(RawTaggedField { tag, ..own::share_delays_field(starts) }));
         }
 
         let answers = relay.ask_leaders(queries).await;
