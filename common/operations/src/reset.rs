@@ -14,19 +14,24 @@ use odradek_client::text::time::EPOCH_SECONDS;
 use odradek_common::TopicId;
 use odradek_common::security::{Operation, Resource};
 use odradek_proto::admin::{
-    GroupOffset, ListOffsetsRequest, OffsetPosition, OffsetReset, ResetKind, ResetOffset, ResetOffsetsRequest,
+    DescribeGroupRequest, GroupOffset, ListOffsetsRequest, ListReversibleChangesRequest, OffsetPosition, OffsetReset, ResetKind, ResetOffset, ResetOffsetsRequest,
     ResetOffsetsResponse, TopicPartitions,
 };
 use odradek_wire::own::ALL_READ;
 use serde::Serialize;
 
+use crate::Client;
 use crate::cluster::groups::oldest_unread;
-use crate::cluster::{BrokerClient, ClusterAdmin};
+use crate::cluster::record_loss::PREVIEW_TIMEOUT;
+use crate::cluster::{BrokerClient, ClusterAdmin, ClusterCall};
+use crate::insight::lag::RECENT_MS;
 
 /// The most partitions per direction (skip or rewind) whose record timestamps are read, largest moves first. Each
 /// usually costs two small fetches.
 const TIMED_PARTITIONS_MAX: usize = 16;
 const FETCHES_AT_ONCE: usize = 4;
+/// How much later than its entry in the history of changes a reset may be committed.
+const RESET_DELAY_MS_MAX: i64 = 30_000;
 
 /// A note on the effect of resetting a share group, which its offsets alone do not show.
 pub const SHARE_RESET_NOTE: &str =
@@ -160,6 +165,35 @@ impl ResetPreview {
         let outcome = if response.change_offset.is_some() { "; other partitions are reset" } else { "" };
         Err(ClientError::named(&failed.error, format!("{} ({}){outcome}", failed.message, failed.error)))
     }
+}
+
+/// Returns the time of a recent commit that came neither from a member nor from a recorded reset. A consumer that uses
+/// `assign()` commits like that. The coordinator cannot refuse a reset while one runs, and its next commit undoes it.
+/// Apache Kafka does not report the time of a commit.
+pub async fn commit_without_member(client: &Client, group: &str) -> Option<i64> {
+    let client = client.within(PREVIEW_TIMEOUT);
+    let request = DescribeGroupRequest { group: Some(group.to_owned()), history: true, ..Default::default() };
+    let described = request.through_brokers(&mut client.brokers().await.ok()?).await.ok()?;
+    let history = described.history.as_ref()?;
+    let at_ms = history.committed_ms?;
+    if !described.members.is_empty() || history.emptied_ms >= Some(at_ms) || client.world.timestamp().0 - at_ms > RECENT_MS {
+        return None;
+    }
+
+    let request = ListReversibleChangesRequest { since_ms: at_ms - RESET_DELAY_MS_MAX, ..Default::default() };
+    let changes = match client.controllers("group reset-offsets").await {
+        Ok(mut admin) => admin.call("changes", request).await.unwrap_or_default().changes,
+        Err(_) => Vec::new(),
+    };
+    let last = changes.into_iter().rev().find_map(|change| change.reset.filter(|reset| reset.group == group));
+    let committed = described.offsets.iter().filter_map(|one| Some(((&one.topic, one.partition), one.committed?)));
+    let committed = BTreeMap::from_iter(committed);
+    let is_as_reset = last.is_some_and(|reset| {
+        reset.topics.iter().all(|topic| {
+            topic.partitions.iter().all(|one| committed.get(&(&topic.topic, one.partition)).copied() == one.new_offset)
+        })
+    });
+    (!is_as_reset).then_some(at_ms)
 }
 
 /// Resets a group's offsets. With `is_share`, a group that does not exist is created as a share group.

@@ -144,12 +144,12 @@ impl PreviewView {
             .lead(v.t("This is a preview. Nothing has changed yet.", "这是预览，尚未做任何更改。"))
             .body(html! {
                 div.preview {
+                    @if let Some(reason) = &self.refusal { (ui::notice(Tone::Warn, reason)) }
                     ul.effects {
                         @for effect in &self.effects { (effect) }
                         @if let Some(undo) = &self.undo { (ActionEffect::plain(v.t("undo", "撤销"), undo)) }
                     }
                     (self.detail)
-                    @if let Some(reason) = &self.refusal { (ui::notice(Tone::Warn, reason)) }
                     (ui::form(v, &v.url(), confirmation))
                 }
             })

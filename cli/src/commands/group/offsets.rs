@@ -10,7 +10,8 @@ use odradek_common::TopicPartition;
 use odradek_operations::backlog::{Backlog, UnfinishedCounts};
 use odradek_operations::cluster::ClusterAdmin;
 use odradek_operations::cluster::groups::OffsetLoss;
-use odradek_operations::reset::{SHARE_RESET_NOTE, reset_offsets};
+use odradek_operations::insight::span;
+use odradek_operations::reset::{SHARE_RESET_NOTE, commit_without_member, reset_offsets};
 use odradek_proto::admin::{
     DeleteOffsetsRequest, GroupOffset, OffsetReset, ResetKind, ResetOffset, ResetOffsetsResponse, TopicPartitions,
 };
@@ -121,6 +122,9 @@ async fn reset_one(
         }
     };
 
+    if !command.export || command.execute {
+        warn_of_running_job(context, group).await;
+    }
     let ResetOffsetsResponse { offsets, is_new, is_share, change_offset, .. } =
         reset_offsets(admin, group, command.share, resets, !command.execute).await?;
     for offset in &offsets {
@@ -187,6 +191,16 @@ async fn reset_one(
     let mut error = ClientError::named(&first.error, message);
     error.missing = (first.partition < 0).then(|| MissingName::Topic(first.topic.clone()));
     Err(error)
+}
+
+async fn warn_of_running_job(context: &Context, group: &str) {
+    if let Some(at_ms) = commit_without_member(context, group).await {
+        output::note(&format!(
+            "warning: group {group}: a client that is no member committed offsets {} ago; if it is a job that uses \
+             assign(), stop it, or its next commit undoes this change",
+            span((context.world.timestamp().0 - at_ms).max(1000))
+        ));
+    }
 }
 
 impl From<csv::OffsetRow> for OffsetReset {

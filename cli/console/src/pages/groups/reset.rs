@@ -5,7 +5,8 @@ use odradek_client::error::ErrorKind;
 use odradek_client::relay::groups::SHARE;
 use odradek_common::TopicPartition;
 use odradek_operations::backlog::Backlog;
-use odradek_operations::reset::{OffsetMove, RecordStretch, ResetPreview, SHARE_RESET_NOTE};
+use odradek_operations::insight::lag::LagReason;
+use odradek_operations::reset::{commit_without_member, OffsetMove, RecordStretch, ResetPreview, SHARE_RESET_NOTE};
 use odradek_proto::admin::{OffsetReset, ResetKind};
 
 use super::{describe, offset_title, reset_config, topics_of};
@@ -116,7 +117,8 @@ impl Action for ResetOffsets {
             )
         });
 
-        let preview = with_moves(v, Preview::new(plan.clone(), headline, audit).effects(future), &plan)
+        let preview = Preview::new(plan.clone(), headline, audit).effects(running_job(v, name).await?).effects(future);
+        let preview = with_moves(v, preview, &plan)
             .effects(unfinished)
             .undo(undo_note(v).await)
             .command(v.console.command_on(&["group", "reset-offsets"], &[name], &[&flags[..], &["--execute"]].concat()))
@@ -153,6 +155,24 @@ impl Action for ResetOffsets {
         };
         Ok(Done::new(links::group(&plan.group), flash))
     }
+}
+
+/// Warns if something that is no member commits offsets for the group, and would overwrite a change of them.
+async fn running_job(v: &Visit, group: &str) -> PageResult<Option<ActionEffect>> {
+    let snapshot = v.console.watcher.snapshot();
+    let at_ms = match snapshot.group(group).map(|known| &known.lag.reason) {
+        Some(LagReason::Standalone { committed_at_ms, .. }) if snapshot.is_kafka() => *committed_at_ms,
+        _ => commit_without_member(&v.cluster().await?, group).await,
+    };
+    Ok(at_ms.map(|at_ms| {
+        let age = v.span_words((v.now_ms - at_ms).max(1000));
+        let text = tr!(v, "A client that is no member committed offsets {age} ago", "{age}前有非成员的客户端提交了位移");
+        let note = v.t(
+            "If it is a job that uses assign(), as Flink does, stop it first: its next commit undoes this change.",
+            "如果是使用 assign() 的作业（如 Flink），请先停止它：它的下一次提交会覆盖此更改。",
+        );
+        ActionEffect::bad(v.t("in use", "使用中"), html! { b { (text) } }).note(note)
+    }))
 }
 
 fn partitions(v: &Visit) -> PageResult<Vec<i32>> {
@@ -233,8 +253,8 @@ async fn undo_note(v: &Visit) -> Html {
 fn button(v: &Visit, plan: &ResetPreview) -> String {
     let [skipped, repeated] = [plan.skipped, plan.repeated].map(|one| v.counted(one.records, "record", "条记录"));
     match (plan.skipped.records, plan.repeated.records) {
-        (1.., 0) => tr!(v, "Skip {skipped}", "跳过 {skipped}"),
-        (0, 1..) => tr!(v, "Read {repeated} again", "重新读取 {repeated}"),
+        (1.., 0) => tr!(v, "Skip up to {skipped}", "跳过最多 {skipped}"),
+        (0, 1..) => tr!(v, "Read up to {repeated} again", "重新读取最多 {repeated}"),
         _ => v.t("Reset offsets", "重置位移").to_owned(),
     }
 }
@@ -293,9 +313,9 @@ pub fn with_moves<P>(v: &Visit, mut preview: Preview<P>, plan: &ResetPreview) ->
     preview.detail(table(v, plan))
 }
 
-/// Describes a range of records by count and time, such as `517,161 records of the last 14 minutes`.
+/// Describes a range of records by count and time, such as `up to 517,161 records of the last 14 minutes`.
 fn stretch(v: &Visit, stretch: RecordStretch) -> String {
-    let records = v.counted(stretch.records, "record", "条记录");
+    let records = super::reasons::at_most(v, stretch.records);
     match (stretch.from_ms, stretch.until_ms) {
         (Some(from), None) if from < v.now_ms => {
             let span = v.span_words(v.now_ms - from);
