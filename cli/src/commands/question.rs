@@ -47,13 +47,12 @@ pub fn confirm(preview: Page, question: &str) -> Result<(), ClientError> {
     }
 }
 
-/// Describes the records that a change would delete, and the groups that have not read them yet. `verb` is "deletes",
-/// or "deletes up to" for an upper bound.
-pub fn lost_records(loss: &RecordLoss, verb: &str) -> Vec<String> {
+/// Describes the records that a change would delete, and the groups that have not read them yet.
+pub fn lost_records(loss: &RecordLoss) -> Vec<String> {
     let size = loss.bytes.map(|bytes| format!(", {} on all replicas", output::bytes(bytes))).unwrap_or_default();
     let mut lines = Vec::new();
     if loss.records > 0 {
-        lines.push(format!("This {verb} {}{size}.", counted(loss.records as usize, "record")));
+        lines.push(format!("This deletes up to {}{size}.", counted(loss.records as usize, "record")));
     } else if loss.is_nothing() {
         lines.push("This deletes no existing records.".to_owned());
     }
@@ -72,7 +71,7 @@ pub fn losing_groups(loss: &RecordLoss) -> Vec<String> {
         let time = unread.span_ms.filter(|ms| *ms >= 2000).map(|ms| span(Duration::from_millis(ms)));
         let time = time.map(|time| format!(", written within {time}")).unwrap_or_default();
         lines.push(format!(
-            "Group {} loses {}{time}.",
+            "Group {} loses up to {}{time}.",
             unread.group,
             counted(unread.records as usize, "unread record")
         ));
@@ -94,6 +93,6 @@ pub fn lost_offsets(group: &str, loss: Option<&OffsetLoss>) -> String {
     let Some(loss) = loss else { return format!("The offsets of group {group} cannot be read.") };
     let unread = loss.unread.filter(|records| *records > 0).map(|records| counted(records as usize, "unread record"));
     let skipped =
-        unread.map(|records| format!(", and skips {records} if it then starts at the end")).unwrap_or_default();
+        unread.map(|records| format!(", and skips up to {records} if it then starts at the end")).unwrap_or_default();
     format!("Group {group} loses its committed offsets in {}{skipped}.", counted(loss.partitions, "partition"))
 }

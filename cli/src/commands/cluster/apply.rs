@@ -69,9 +69,9 @@ pub async fn execute(context: &Context, args: ApplyArgs) -> Result<(), ClientErr
 fn lost_records(outcome: &ApplyOutcome) -> Vec<String> {
     let Some(loss) = &outcome.loss else { return Vec::new() };
     if outcome.uncounted.is_empty() {
-        return question::lost_records(loss, "deletes up to");
+        return question::lost_records(loss);
     }
-    let mut lines = if loss.is_nothing() { Vec::new() } else { question::lost_records(loss, "deletes up to") };
+    let mut lines = if loss.is_nothing() { Vec::new() } else { question::lost_records(loss) };
     lines.push(format!("The changes of {} may delete records that are not counted here.", some_of(&outcome.uncounted)));
     lines
 }

@@ -75,7 +75,7 @@ async fn confirm(context: &Context, command: &TopicDeleteArgs, topics: &[String]
     } else {
         "Only Odradek keeps a deleted topic, by default for a day."
     };
-    let preview = Page::default().lines(question::lost_records(&loss, "deletes")).line(way_back);
+    let preview = Page::default().lines(question::lost_records(&loss)).line(way_back);
     question::confirm(preview, &format!("Delete {}?", output::escape(&some_of(topics))))
 }
 
@@ -225,7 +225,7 @@ fn summary(report: &BulkDeletionReport, is_dry_run: bool) -> Page {
                 .loss
                 .iter()
                 .filter(|loss| !loss.is_nothing())
-                .flat_map(|loss| question::lost_records(loss, "deletes")),
+                .flat_map(question::lost_records),
         )
         .line(if !report.executed {
             output::preview_hint(is_dry_run)

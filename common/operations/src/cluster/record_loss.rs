@@ -5,7 +5,7 @@
 //! cannot be read is marked as unknown. The CLI, the console and the admin API display it.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use odradek_client::kafka::offsets::OffsetQuery;
@@ -30,8 +30,8 @@ const DATED_GROUPS_MAX: usize = 20;
 
 type PartitionCuts = BTreeMap<TopicPartition, PartitionCut>;
 
-/// The records that an operation would delete. Counts are offset differences, so they include transaction markers and
-/// compaction gaps.
+/// The records that an operation would delete. Counts are upper bounds: as offset differences, they include
+/// transaction markers and compaction gaps.
 #[derive(Debug, Default, Serialize)]
 pub struct RecordLoss {
     pub records: u64,
@@ -166,12 +166,11 @@ impl RecordLoss {
             return Self { has_unknown_groups: true, ..alone };
         };
         let mut has_unknown_groups = !listed.failures.is_empty() || !lists_all_groups(relay).await;
+        let topics = BTreeSet::from_iter(cuts.keys().map(|at| &at.topic));
         let mut groups = Vec::new();
         for described in survey::describe_all(relay, listed.groups).await.into_values() {
             has_unknown_groups |= described.is_err();
-            groups.extend(
-                described.ok().filter(|group| group.offsets.iter().any(|at| cuts.contains_key(&partition_of(at)))),
-            );
+            groups.extend(described.ok().filter(|group| group.offsets.iter().any(|at| topics.contains(&at.topic))));
         }
 
         let queues = groups.iter().filter(|group| group.r#type == SHARE).map(|group| group.group.clone()).collect();
@@ -192,7 +191,13 @@ impl RecordLoss {
         });
 
         let unread = groups.iter().map(|group| {
-            let losses = group.offsets.iter().filter_map(|at| cuts.get(&partition_of(at))?.unread(at));
+            // A group that reads a topic may have read nothing in a partition where it has no offset.
+            let offsets = BTreeMap::from_iter(group.offsets.iter().map(|at| (partition_of(at), at)));
+            let topics = BTreeSet::from_iter(group.offsets.iter().map(|at| &at.topic));
+            let read = topics.into_iter().flat_map(|topic| {
+                cuts.range(TopicPartition::new(topic, 0)..=TopicPartition::new(topic, i32::MAX))
+            });
+            let losses = read.filter_map(|(at, cut)| cut.unread(offsets.get(at).copied()));
             let (records, span_ms) = losses.fold((0, None), |sum, one| (sum.0 + one.0, one.1.max(sum.1)));
             UnreadRecords { group: group.group.clone(), records, span_ms }
         });
@@ -312,10 +317,10 @@ impl PartitionCut {
 
     /// Returns the number of unread records that a group loses, and the time span over which they were written. Returns
     /// `None` if it loses none.
-    fn unread(&self, offset: &GroupOffset) -> Option<(u64, Option<u64>)> {
-        let next = offset.committed?.max(self.start);
+    fn unread(&self, offset: Option<&GroupOffset>) -> Option<(u64, Option<u64>)> {
+        let next = offset.and_then(|offset| offset.committed).unwrap_or(0).max(self.start);
         let lost = u64::try_from(self.first_kept - next).ok().filter(|lost| *lost > 0)?;
-        let span = offset.lag_ms.map(|lag_ms| match self.age_ms {
+        let span = offset.and_then(|offset| offset.lag_ms).map(|lag_ms| match self.age_ms {
             Some(age_ms) => (lag_ms.max(0) as u64).saturating_sub(age_ms),
             None => share(lag_ms.max(0) as u64, lost, (self.end - next) as u64),
         });
@@ -358,7 +363,6 @@ mod tests {
             (KeptRecords::NOTHING, 1100, Some(500), 1000, 20_000, Some((600, 3 * HOUR_MS))),
             (KeptRecords::NOTHING, 1100, Some(0), 1000, 20_000, Some((1000, 3 * HOUR_MS))),
             (KeptRecords::NOTHING, 1100, Some(1100), 1000, 20_000, None),
-            (KeptRecords::NOTHING, 1100, None, 1000, 20_000, None),
             (one_hour, 900, Some(500), 800, 16_000, Some((400, 2 * HOUR_MS))),
             (one_hour, 900, Some(950), 800, 16_000, None),
             (one_hour, 100, Some(0), 0, 0, None),
@@ -369,5 +373,15 @@ mod tests {
             let found = loss.unread.first().map(|one| (one.records, one.span_ms.expect("a span")));
             assert_eq!((loss.records, loss.bytes, found), (records, Some(bytes), unread), "{kept:?} {committed:?}");
         }
+    }
+
+    #[test]
+    fn a_partition_without_an_offset_is_unread_if_the_group_reads_its_topic() {
+        let cut = PartitionCut { first_kept: 350, end: 350, ..Default::default() };
+        let cuts = [("orders", 0), ("orders", 1), ("orders", 2), ("other", 0)];
+        let cuts = cuts.map(|(topic, index)| (TopicPartition::new(topic, index), cut)).into();
+        let offset = |partition, committed| GroupOffset { topic: "orders".into(), partition, committed, ..Default::default() };
+        let group = DescribeGroupResponse { offsets: vec![offset(0, Some(322)), offset(1, None)], ..Default::default() };
+        assert_eq!(RecordLoss::of(&cuts, &[group]).unread[0].records, 28 + 700);
     }
 }

@@ -39,8 +39,8 @@ fn with_lost_offsets<P>(v: &Visit, mut preview: Preview<P>, group: &DescribeGrou
         let span = span.unwrap_or_default();
         let effect = tr!(
             v,
-            "With the default, latest, it skips {records}{span}.",
-            "若为默认值 latest，将跳过{span} {records}。"
+            "With the default, latest, it skips up to {records}{span}.",
+            "若为默认值 latest，最多将跳过{span} {records}。"
         );
         preview = preview.effect(Tone::Warn, v.t("unread", "未读"), effect);
     }

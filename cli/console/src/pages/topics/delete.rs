@@ -120,8 +120,7 @@ impl Action for EmptyTopic {
         let records: i64 = planned.iter().map(|one| one.log_start - one.old_log_start).sum();
 
         let name = ui::name(&topic.name);
-        let count = v.counted(records, "record", "条记录");
-        let audit = format!("delete {records} records of {} ({})", topic.name, topic.id);
+        let audit = format!("delete up to {records} records of {} ({})", topic.name, topic.id);
         let consequence = v.t("Records that arrive after this preview stay.", "此预览之后写入的记录会保留。");
         let preview =
             Preview::new((topic.name.clone(), planned), say!(v, { "Empty "(name) }, { "清空 "(name) }), audit)
@@ -135,11 +134,19 @@ impl Action for EmptyTopic {
                         "分区和配置保留，位移从当前末尾继续。",
                     ),
                 )
+                .effect(
+                    Tone::Plain,
+                    v.t("disks", "磁盘"),
+                    v.t(
+                        "The newest segment of each partition keeps its disk space until it is closed or expires.",
+                        "每个分区最新的日志段在关闭或过期之前仍占用磁盘空间。",
+                    ),
+                )
                 .undo(v.t("Deleted records cannot be restored.", "已删除的记录无法恢复。"))
                 .command(v.console.command_on(&["records", "delete"], &[&topic.name], &["--before", "latest"]))
                 .facts((topic.id, topic.partitions.len()))
                 .destructive(&topic.name)
-                .button(tr!(v, "Delete {count}", "删除 {count}"))
+                .button(v.t("Delete all records", "删除所有记录"))
                 .back(chosen.home());
 
         Ok(match refusal {
@@ -153,9 +160,8 @@ impl Action for EmptyTopic {
         let deleted = logs::delete_records(&mut v.cluster().await?.brokers().await?, planned).await?;
         v.console.watcher.refresh().await;
         let (emptied, failed): (Vec<_>, Vec<_>) = deleted.iter().partition(|one| one.error.is_empty());
-        let records: i64 = emptied.iter().map(|one| one.log_start - one.old_log_start).sum();
-        let count = v.counted(records, "record", "条记录");
-        let done = Done::new(links::topic(&name), tr!(v, "Deleted {count}.", "已删除 {count}。"));
+        let count = v.counted(emptied.len(), "partition", "个分区");
+        let done = Done::new(links::topic(&name), tr!(v, "Emptied {count}.", "已清空 {count}。"));
         match failed.first() {
             None => Ok(done),
             Some(first) if emptied.is_empty() => Err(PageError::failed(first.message.clone())),

@@ -14,9 +14,9 @@ const GROUPS_SHOWN_MAX: usize = 5;
 /// A producer that has been idle for this long is not mentioned in a preview.
 const PRODUCER_IDLE_MS_MAX: u64 = 600_000;
 
-/// Describes a loss of records for a preview. Set `is_upper_limit` for a loss through retention, which deletes only
+/// Describes a loss of records for a preview. Set `is_retention` for a loss through retention, which deletes only
 /// whole segments and so may delete less.
-pub fn effects(v: &Reader, loss: &RecordLoss, is_upper_limit: bool) -> Vec<ActionEffect> {
+pub fn effects(v: &Reader, loss: &RecordLoss, is_retention: bool) -> Vec<ActionEffect> {
     let mut effects: Vec<_> =
         loss.unread.iter().take(GROUPS_SHOWN_MAX).map(|unread| unread_effect(v, unread)).collect();
     if let Some(others) = loss.unread.get(GROUPS_SHOWN_MAX..).filter(|others| !others.is_empty()) {
@@ -28,7 +28,7 @@ pub fn effects(v: &Reader, loss: &RecordLoss, is_upper_limit: bool) -> Vec<Actio
     }
 
     effects.extend(loss.unfinished.iter().filter_map(|(group, counts)| discarded(v, group, *counts)));
-    effects.extend(amount(v, loss, is_upper_limit));
+    effects.extend(amount(v, loss, is_retention));
 
     if loss.unknown_partitions > 0 {
         let count = v.counted(loss.unknown_partitions, "partition", "个分区");
@@ -49,32 +49,32 @@ pub fn effects(v: &Reader, loss: &RecordLoss, is_upper_limit: bool) -> Vec<Actio
     effects
 }
 
-fn amount(v: &Reader, loss: &RecordLoss, is_upper_limit: bool) -> Option<ActionEffect> {
+fn amount(v: &Reader, loss: &RecordLoss, is_retention: bool) -> Option<ActionEffect> {
     let tag = v.t("records", "记录");
     if loss.records == 0 {
         let text = v.t("No present record is deleted.", "现有记录不会被删除。");
         return (loss.unknown_partitions == 0).then(|| ActionEffect::plain(tag, text));
     }
     let count = v.counted(loss.records, "record is|records are", "条记录");
-    let up_to = if is_upper_limit { v.t("Up to ", "最多 ") } else { "" };
     let text = match loss.bytes.map(|bytes| v.bytes(bytes)) {
-        Some(size) => tr!(v, "{up_to}{count} deleted, which frees {size}", "{up_to}{count}将被删除，释放 {size}"),
-        None => tr!(v, "{up_to}{count} deleted", "{up_to}{count}将被删除"),
+        Some(size) => tr!(v, "Up to {count} deleted, about {size} on all replicas", "最多 {count}将被删除，所有副本共约 {size}"),
+        None => tr!(v, "Up to {count} deleted", "最多 {count}将被删除"),
     };
-    let effect = ActionEffect::bad(tag, html! { b { (text) } });
-    Some(if is_upper_limit {
-        effect.note(v.t("Brokers delete whole segments, within minutes.", "Broker 会在几分钟内按整段删除。"))
+    let note = if is_retention {
+        v.t("Brokers delete whole segments, within minutes.", "Broker 会在几分钟内按整段删除。")
     } else {
-        effect
-    })
+        v.t("The counts include transaction markers and compacted records.", "计数包含事务标记和已被压缩掉的记录。")
+    };
+    Some(ActionEffect::bad(tag, html! { b { (text) } }).note(note))
 }
 
 fn unread_effect(v: &Reader, unread: &UnreadRecords) -> ActionEffect {
     let group = ui::group(&unread.group);
     let records = v.counted(unread.records, "record", "条记录");
+    let records = tr!(v, "Up to {records}", "最多 {records}");
     let span = unread.span_ms.filter(|ms| *ms >= 2000).map(|ms| v.span_words(ms as i64));
     let amount = span.as_ref().unwrap_or(&records);
-    let verb = if amount.starts_with("1 ") { " is deleted" } else { " are deleted" };
+    let verb = if amount.trim_start_matches("Up to ").starts_with("1 ") { " is deleted" } else { " are deleted" };
     let text = say!(v,
             { b { (amount) " that " (group) " has not read" (verb) } },
             { b { (group) " 尚未读取的 " (amount) @if span.is_some() { "的记录" } "将被删除" } });
