@@ -98,6 +98,7 @@ pub fn partition_record(
         isr: ids(&registration.isr),
         removing_replicas: ids(&registration.removing),
         adding_replicas: ids(&registration.adding),
+        former_replicas: registration.former_replicas.as_ref().map(|former| ids(former)).unwrap_or_default(),
         leader: registration.leader.0,
         leader_recovery_state: proto::LeaderRecoveryState::from(registration.leader_recovery_state).into(),
         leader_epoch: registration.leader_epoch.0,

@@ -201,6 +201,7 @@ impl Image {
             last_known_elr: replicas(&record.last_known_elr),
             removing: replicas(&record.removing_replicas),
             adding: replicas(&record.adding_replicas),
+            former_replicas: (!record.former_replicas.is_empty()).then(|| Box::new(replicas(&record.former_replicas))),
             balance_goal: goal_of(record.balance_goal, !record.adding_replicas.is_empty()),
             is_factor_default: record.is_factor_default,
             leader: BrokerId(record.leader),
@@ -390,6 +391,14 @@ impl PartitionRegistration {
         };
 
         let adding = pick(&change.adding_replicas, &self.adding);
+        let removing = pick(&change.removing_replicas, &self.removing);
+        let former_replicas = if adding.is_empty() && removing.is_empty() {
+            None
+        } else if self.is_reassigning() {
+            self.former_replicas.clone()
+        } else {
+            Some(Box::new(self.replicas.clone()))
+        };
         let goal = change.balance_goal.unwrap_or(Goal::number(self.balance_goal));
         Ok(Self {
             balance_goal: goal_of(goal, !adding.is_empty()),
@@ -398,8 +407,9 @@ impl PartitionRegistration {
             isr: pick(&change.isr, &self.isr),
             elr: pick(&change.elr, &self.elr),
             last_known_elr: pick(&change.last_known_elr, &self.last_known_elr),
-            removing: pick(&change.removing_replicas, &self.removing),
+            removing,
             adding,
+            former_replicas,
             replicas: new_replicas,
             leader: change.leader.map_or(self.leader, BrokerId),
             leader_recovery_state: match change.leader_recovery_state {

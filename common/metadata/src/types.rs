@@ -108,6 +108,8 @@ pub struct PartitionRegistration {
     pub last_known_elr: Replicas,
     pub removing: Replicas,
     pub adding: Replicas,
+    /// The replicas before the running reassignment, which has reordered `replicas`. Invariant: `None` without one.
+    pub former_replicas: Option<Box<Replicas>>,
     /// The balancer's goal, if the balancer started the running reassignment. Invariant: `None` without a reassignment.
     pub balance_goal: Option<Goal>,
     /// Whether the replication factor follows the number of brokers. [`crate::Image::wanted_factor`] also decides this

@@ -343,6 +343,7 @@ fn partition(record: wire::PartitionRecord) -> proto::PartitionRecord {
         partition_epoch: record.partition_epoch,
         elr: record.eligible_leader_replicas.unwrap_or_default(),
         last_known_elr: record.last_known_elr.unwrap_or_default(),
+        former_replicas: Vec::new(),
         balance_goal: 0,
         is_factor_default: None,
         log_start: None,

@@ -82,6 +82,7 @@ pub fn next(image: &Image, number: u32, next_topic: &mut u32) -> Record {
                 isr: vec![first, first + 2],
                 removing_replicas: vec![first; small(2) as usize],
                 adding_replicas: vec![first + 2; small(3) as usize],
+                former_replicas: Vec::new(),
                 leader: first,
                 leader_recovery_state: small(2) as i32,
                 leader_epoch: small(9) as i32,

@@ -51,6 +51,17 @@ fn four() -> (Cluster, Vec<Broker>) {
 }
 
 #[test]
+fn a_cancellation_restores_the_preferred_leader() {
+    for targets in [&[[4, 2, 3]][..], &[[3, 4, 2], [5, 3, 1]]] {
+        let (mut cluster, _) = four();
+        targets.iter().for_each(|target| begin(&mut cluster, target));
+        ask(&mut cluster, "t", &[], true).expect("cancelled");
+        assert_eq!(state(&cluster), "[1,2,3] leader 1 isr [1,2,3]");
+        assert_eq!(cluster.partition("t").former_replicas, None);
+    }
+}
+
+#[test]
 fn a_partition_moves_when_its_new_replicas_are_in_sync() {
     let (mut cluster, brokers) = four();
     begin(&mut cluster, &[2, 3, 4]);
