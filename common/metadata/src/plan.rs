@@ -115,7 +115,8 @@ pub struct Plan {
 }
 
 /// Computes the reassignment plan for an operator's request. A broker that is down keeps its replicas, unless it counts
-/// as lost, is being decommissioned, or the request leaves it out or lowers the replication factor.
+/// as lost, is being decommissioned, or the request leaves it out or lowers the replication factor. A plan that empties
+/// brokers moves only their replicas.
 ///
 /// # Errors
 /// UNKNOWN_TOPIC_OR_PARTITION, BROKER_ID_NOT_REGISTERED, INVALID_REPLICATION_FACTOR.
@@ -135,10 +136,16 @@ pub fn plan(image: &Image, facts: &PlanFacts, request: &PlanRequest) -> Result<P
     let empties = names.is_empty() && !request.brokers.is_empty();
     let left_out = layout.nodes.iter().filter(|node| empties && node.is_vacated && node.replicas > 0);
     let emptied = Vec::from_iter(left_out.map(|node| node.id).filter(|id| image.broker(*id).is_some()));
+    if !emptied.is_empty() {
+        // A broker that is down has to be named to keep its replicas, which is no wish to give it more.
+        layout.nodes.iter_mut().for_each(|node| node.may_take &= node.is_active);
+    }
 
     for span in 0..layout.topics.len() {
         let topic = layout.topics[span].topic;
-        let freedom = if names.is_empty() {
+        let freedom = if !emptied.is_empty() {
+            Freedom::Repair
+        } else if names.is_empty() {
             freedom_of(topic, image)
         } else if names.contains(&*topic.name) {
             Freedom::Any

@@ -313,6 +313,18 @@ fn a_broker_in_maintenance_gets_new_partitions_only_if_the_others_are_too_few() 
 }
 
 #[test]
+fn a_plan_that_empties_a_broker_moves_no_other_replica() {
+    let mut scene = Scene::of(&[None; 3]);
+    scene.add_on(&[1], &[GIB; 6]);
+    scene.add_on(&[3], &[GIB]);
+    let request = PlanRequest { brokers: [1, 2].map(BrokerId).to_vec(), ..Default::default() };
+    let plan = plan(&scene.image(), &scene.facts(), &request).expect("a plan");
+    let moves = Vec::from_iter(plan.moves.iter().map(|one| (&one.current[..], &one.target[..])));
+    assert_eq!(moves, [(&[BrokerId(3)][..], &[BrokerId(2)][..])]);
+    assert_eq!(plan.emptied, [BrokerId(3)]);
+}
+
+#[test]
 fn a_plan_gives_a_broker_in_maintenance_nothing_even_if_it_is_named() {
     let mut scene = Scene::of(&[None; 3]);
     scene.add_on(&[1], &[GIB; 6]);

@@ -90,12 +90,12 @@ fn headline(v: &Reader, broker: &BrokerDescription, states: &NodeStates) -> Stri
 
 fn buttons(v: &Visit, broker: &BrokerDescription, all: &[BrokerDescription], is_kafka: bool) -> Html {
     let id = broker.broker_id;
-    let others =
-        all.iter().filter(|other| other.broker_id != id && !other.fenced && !other.decommissioning && !other.emptied);
+    // A plan empties every broker that it leaves out, so those that are down are named too.
+    let others = all.iter().filter(|other| other.broker_id != id && !other.decommissioning && !other.emptied);
     let others = id_list(&Vec::from_iter(others.map(|other| other.broker_id)));
     html! {
         p.buttons {
-            @if !others.is_empty() {
+            @if !others.is_empty() && broker.replicas > 0 {
                 @let url = Url::new(Reassign::PATH).with("brokers", &others);
                 (ui::action(v, &url, v.t("Move all replicas away…", "迁走所有副本…")))
             }

@@ -69,7 +69,12 @@ impl Action for Reassign {
         };
 
         let label = chosen.label(v);
-        let headline = say!(v, { "Spread the replicas of " (label) }, { "均衡 " (label) " 的副本" });
+        let emptied = id_list(&plan.emptied);
+        let headline = if plan.emptied.is_empty() {
+            say!(v, { "Spread the replicas of " (label) }, { "均衡 " (label) " 的副本" })
+        } else {
+            say!(v, { "Move all replicas off broker " (emptied) }, { "迁走 Broker " (emptied) " 的所有副本" })
+        };
         Ok(plan.preview(v, &chosen, headline).await.command(shown).back(Url::new(MOVES)))
     }
 
