@@ -579,7 +579,13 @@ impl ReplicaManager {
     }
 
     /// Like [`ReplicaManager::oldest_unread`], but encoded for the tagged field [`own::OLDEST_UNREAD`].
-    pub fn encoded_oldest_unread(&self, id: TopicIdPartition, current_leader_epoch: LeaderEpoch, offset: i64, isolation: Isolation) -> i64 {
+    pub fn encoded_oldest_unread(
+        &self,
+        id: TopicIdPartition,
+        current_leader_epoch: LeaderEpoch,
+        offset: i64,
+        isolation: Isolation,
+    ) -> i64 {
         let found = self.oldest_unread(id, current_leader_epoch, Offset(offset.max(0)), isolation);
         found.map_or(own::NOT_KNOWN, OldestUnread::number)
     }

@@ -212,7 +212,11 @@ impl Api {
         let replicas = self.replicas.clone();
         let look_up = move || {
             let timestamp = |(at, offset): (usize, i64)| {
-                if at < looked_up { replicas.encoded_oldest_unread(id, epoch, offset, isolation) } else { own::NOT_KNOWN }
+                if at < looked_up {
+                    replicas.encoded_oldest_unread(id, epoch, offset, isolation)
+                } else {
+                    own::NOT_KNOWN
+                }
             };
             offsets.into_iter().enumerate().map(timestamp).collect::<Vec<_>>()
         };

@@ -26,6 +26,8 @@ struct DecommissionProgress {
     /// The number of partitions that are not moving yet, because they have no target broker at the moment or are
     /// queued.
     partitions_waiting: usize,
+    /// The number of the remaining partitions that give up their replica instead of moving it.
+    partitions_shrinking: usize,
     /// The remaining partitions that have no leader, as `TOPIC:PARTITION`. The decommission cannot finish while there
     /// are any.
     offline: Vec<String>,
@@ -45,6 +47,7 @@ pub async fn decommission(context: &Context, command: DecommissionArgs) -> Resul
     let id = command.id;
     let mut admin = context.controllers("broker decommission").await?;
     let Some(status) = brokers::decommission(&mut admin, id, command.dry_run).await? else { return done(context, id) };
+    pace::warn_of_throttle(brokers::throttle(context, &status).await);
     let before = brokers::bytes_left(context, &status).await;
     if command.dry_run || command.no_wait {
         let state = if command.dry_run { "could be decommissioned" } else { "decommissioning" };
@@ -98,6 +101,7 @@ fn done(context: &Context, broker_id: i32) -> Result<(), ClientError> {
         state: "decommissioned",
         partitions_left: 0,
         partitions_waiting: 0,
+        partitions_shrinking: 0,
         offline: Vec::new(),
         absent_brokers: Vec::new(),
         bytes_left: Some(0),
@@ -118,6 +122,7 @@ async fn progress(
         state,
         partitions_left: status.partitions.len(),
         partitions_waiting: status.partitions.iter().filter(|partition| !partition.moving).count(),
+        partitions_shrinking: status.partitions.iter().filter(|partition| partition.shrinks).count(),
         offline: brokers::offline_partitions(status),
         absent_brokers: brokers::awaited_absentees(admin, status).await,
         bytes_left,
@@ -143,10 +148,15 @@ fn text(progress: &DecommissionProgress) -> String {
              it rejoins the cluster"
         ),
         "could be decommissioned" => {
-            format!(
-                "broker {id} could be decommissioned: {}, {size}, would move",
-                output::counted(progress.partitions_left, "partition")
-            )
+            let moving = output::counted(progress.partitions_left - progress.partitions_shrinking, "partition");
+            let shrinking = match progress.partitions_shrinking {
+                0 => String::new(),
+                count => format!(
+                    "; {} with the default replication factor would lose a replica",
+                    output::counted(count, "partition")
+                ),
+            };
+            format!("broker {id} could be decommissioned: {moving}, {size}, would move{shrinking}")
         }
 
         _ => {

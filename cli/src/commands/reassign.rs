@@ -246,6 +246,9 @@ async fn run(context: &Context, command: ReassignRunArgs) -> Result<(), ClientEr
         keep_replication_factor: command.keep_replication_factor,
         emptied: &emptied,
     };
+    if command.throttle.is_none() {
+        pace::warn_of_throttle(moves::inherited_throttle(context, &reassignments).await);
+    }
     if command.dry_run {
         return preview(context, &reassignments, &to_disks, options).await;
     }

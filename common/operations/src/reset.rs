@@ -14,8 +14,8 @@ use odradek_client::text::time::EPOCH_SECONDS;
 use odradek_common::TopicId;
 use odradek_common::security::{Operation, Resource};
 use odradek_proto::admin::{
-    DescribeGroupRequest, GroupOffset, ListOffsetsRequest, ListReversibleChangesRequest, OffsetPosition, OffsetReset, ResetKind, ResetOffset, ResetOffsetsRequest,
-    ResetOffsetsResponse, TopicPartitions,
+    DescribeGroupRequest, GroupOffset, ListOffsetsRequest, ListReversibleChangesRequest, OffsetPosition, OffsetReset,
+    ResetKind, ResetOffset, ResetOffsetsRequest, ResetOffsetsResponse, TopicPartitions,
 };
 use odradek_wire::own::ALL_READ;
 use serde::Serialize;
@@ -176,7 +176,10 @@ pub async fn commit_without_member(client: &Client, group: &str) -> Option<i64> 
     let described = request.through_brokers(&mut client.brokers().await.ok()?).await.ok()?;
     let history = described.history.as_ref()?;
     let at_ms = history.committed_ms?;
-    if !described.members.is_empty() || history.emptied_ms >= Some(at_ms) || client.world.timestamp().0 - at_ms > RECENT_MS {
+    if !described.members.is_empty()
+        || history.emptied_ms >= Some(at_ms)
+        || client.world.timestamp().0 - at_ms > RECENT_MS
+    {
         return None;
     }
 

@@ -57,6 +57,8 @@ pub struct RemainingPartition {
     pub waits_for: Vec<BrokerId>,
     /// True if the partition has no leader to copy from. It stays on the broker until it has one.
     pub is_offline: bool,
+    /// True if the partition gives up the replica, and no other broker receives one.
+    pub shrinks: bool,
 }
 
 /// Returns the progress of a broker's decommission.
@@ -71,6 +73,11 @@ pub fn progress(image: &Image, id: BrokerId) -> Result<DecommissionProgress, Api
         is_moving: partition.removing.contains(&id),
         waits_for: lagging_replicas(partition),
         is_offline: !partition.has_leader(),
+        shrinks: if partition.removing.contains(&id) {
+            partition.adding.is_empty()
+        } else {
+            shrunk_target(image, topic, partition, id).is_some()
+        },
     });
     Ok(DecommissionProgress { is_decommissioning: broker.decommissioning, left: left.collect(), disks: Vec::new() })
 }
@@ -110,12 +117,14 @@ impl Decider {
 
         if validate_only {
             // A replica that was only being added by an unfinished reassignment is dropped immediately, so the preview
-            // leaves it out.
+            // leaves it out. One that shrinks its partition may go at once too, and is what the operator must see.
             draft.move_away(id, &self.settings);
             let held = draft.held(id).map(|(topic, index, _)| TopicPartition::new(&*topic.name, index.0));
             let held = BTreeSet::from_iter(held);
             let mut preview = progress(&self.overlay, id);
-            preview.iter_mut().for_each(|preview| preview.left.retain(|one| held.contains(&one.partition)));
+            preview
+                .iter_mut()
+                .for_each(|preview| preview.left.retain(|one| one.shrinks || held.contains(&one.partition)));
             return self.answer(preview.map(|preview| DecommissionProgress { disks, ..preview }));
         }
 
@@ -200,7 +209,7 @@ fn shrunk_target(
 ) -> Option<Vec<BrokerId>> {
     let target = Vec::from_iter(partition.target_replicas().into_iter().filter(|id| *id != leaving));
     let may_shrink = image.wanted_factor(topic, partition) == Some(WantedFactor::Default)
-        && image.brokers().all(|broker| broker.decommissioning || target.contains(&broker.id));
+        && image.brokers().all(|broker| broker.id == leaving || broker.decommissioning || target.contains(&broker.id));
     (may_shrink && !target.is_empty()).then_some(target)
 }
 

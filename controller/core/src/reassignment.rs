@@ -79,7 +79,8 @@ impl ReassignmentReplicas {
 /// Returns the replicas that the partition would have if its reassignment were cancelled. They have their former order,
 /// whereas Kafka keeps that of the reassignment, and so changes the preferred leader.
 pub fn original_replicas(partition: &PartitionRegistration) -> Replicas {
-    let mut replicas: Replicas = partition.replicas.iter().copied().filter(|id| !partition.adding.contains(id)).collect();
+    let mut replicas: Replicas =
+        partition.replicas.iter().copied().filter(|id| !partition.adding.contains(id)).collect();
     if let Some(former) = &partition.former_replicas {
         replicas.sort_by_key(|id| former.iter().position(|other| other == id).unwrap_or(usize::MAX));
     }

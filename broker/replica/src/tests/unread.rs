@@ -33,7 +33,8 @@ async fn write(cluster: &Cluster, to: TopicIdPartition, origin: AppendOrigin, ba
 #[track_caller]
 fn check(cluster: &Cluster, at: TopicIdPartition, expected: &[(i64, OldestUnread)]) {
     for (offset, expected) in expected {
-        let found = cluster.manager(1).oldest_unread(at, LeaderEpoch::NONE, Offset(*offset), Isolation::ReadUncommitted);
+        let found =
+            cluster.manager(1).oldest_unread(at, LeaderEpoch::NONE, Offset(*offset), Isolation::ReadUncommitted);
         assert_eq!(found.expect("told"), *expected, "from {offset}");
     }
 }
@@ -56,9 +57,13 @@ async fn the_first_record_from_an_offset_on_tells_its_time() {
     check(&cluster, at, &expected.map(|(offset, time)| (offset, told(time))));
     check(&cluster, at, &[(6, OldestUnread::AllRead), (i64::MAX, OldestUnread::AllRead)]);
     let epoch = LeaderEpoch(9);
-    let refused = cluster.manager(1).oldest_unread(at, epoch, Offset::ZERO, Isolation::ReadUncommitted).expect_err("a foreign epoch");
+    let refused = cluster
+        .manager(1)
+        .oldest_unread(at, epoch, Offset::ZERO, Isolation::ReadUncommitted)
+        .expect_err("a foreign epoch");
     assert_eq!(refused.code, ErrorCode::UnknownLeaderEpoch);
-    let nowhere = cluster.manager(1).oldest_unread(tp(topic, 9), LeaderEpoch::NONE, Offset::ZERO, Isolation::ReadUncommitted);
+    let nowhere =
+        cluster.manager(1).oldest_unread(tp(topic, 9), LeaderEpoch::NONE, Offset::ZERO, Isolation::ReadUncommitted);
     assert_eq!(nowhere.expect_err("no such partition").code, ErrorCode::UnknownTopicOrPartition);
 
     // Deleted records are not unread, and a batch counts from the log's start.

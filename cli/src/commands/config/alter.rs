@@ -105,8 +105,7 @@ fn may_stop_producers(change: &ConfigChange) -> bool {
 }
 
 fn loss_lines(loss: &ConfigLoss) -> Vec<String> {
-    let mut lines =
-        loss.shown_retention().map(question::lost_records).unwrap_or_default();
+    let mut lines = loss.shown_retention().map(question::lost_records).unwrap_or_default();
     if loss.reached.len() > 1
         && let Some(records) = &loss.retention
         && !records.topics.is_empty()

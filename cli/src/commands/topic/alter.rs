@@ -88,9 +88,9 @@ async fn plan(admin: &mut ClusterAdmin, topic: &str, factor: Option<i32>) -> Res
 }
 
 async fn start(context: &Context, planned: &[PlannedMove]) -> Result<(), ClientError> {
-    let outcomes =
-        moves::start(context, &Vec::from_iter(planned.iter().map(moves::start_of)), moves::MoveOptions::default())
-            .await?;
+    let requests = Vec::from_iter(planned.iter().map(moves::start_of));
+    crate::commands::pace::warn_of_throttle(moves::inherited_throttle(context, &requests).await);
+    let outcomes = moves::start(context, &requests, moves::MoveOptions::default()).await?;
     let Some(one) = outcomes.into_iter().find(|one| !one.error.is_empty()) else { return Ok(()) };
     Err(denials::of_items(
         [one.error.as_str()],

@@ -220,13 +220,7 @@ fn summary(report: &BulkDeletionReport, is_dry_run: bool) -> Page {
             (!read.is_empty())
                 .then(|| format!("  {} of them {verb} read within the last hour: {}", read.len(), some_of(&read))),
         )
-        .lines(
-            report
-                .loss
-                .iter()
-                .filter(|loss| !loss.is_nothing())
-                .flat_map(question::lost_records),
-        )
+        .lines(report.loss.iter().filter(|loss| !loss.is_nothing()).flat_map(question::lost_records))
         .line(if !report.executed {
             output::preview_hint(is_dry_run)
         } else if left.is_empty() {

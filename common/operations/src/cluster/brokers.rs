@@ -11,6 +11,7 @@ use odradek_proto::admin::{
 
 use super::ClusterAdmin;
 use super::partitions::moves;
+use super::partitions::throttle::{PartitionCopy, ThrottleReach};
 use crate::Client;
 
 /// Returns the registered brokers, sorted by ID.
@@ -95,12 +96,19 @@ pub async fn awaited_absentees(admin: &mut Admin, status: &DecommissionStatus) -
 /// broker does not report its replica sizes.
 pub async fn bytes_left(client: &Client, status: &DecommissionStatus) -> Option<u64> {
     let sizes = moves::sizes(client, &status.partitions).await;
-    let left = status.partitions.iter().map(|partition| {
+    let left = status.partitions.iter().filter(|partition| !partition.shrinks).map(|partition| {
         let size = |id: &i32| sizes.replica(*id, &partition.topic, partition.partition);
         let copied = partition.waits_for.iter().filter_map(size).max().unwrap_or(0);
         Some(size(&status.broker_id)?.saturating_sub(copied))
     });
     left.sum()
+}
+
+/// Returns the throttle that can slow the moves of a decommission.
+pub async fn throttle(client: &Client, status: &DecommissionStatus) -> Option<ThrottleReach> {
+    let copied = status.partitions.iter().filter(|one| !one.shrinks);
+    let copies = copied.map(|one| PartitionCopy { topic: &one.topic, partition: one.partition, targets: None });
+    ThrottleReach::inherited(client, &Vec::from_iter(copies)).await
 }
 
 /// Stops a decommission, and lets an emptied broker receive replicas again.

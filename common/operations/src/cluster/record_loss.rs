@@ -194,9 +194,9 @@ impl RecordLoss {
             // A group that reads a topic may have read nothing in a partition where it has no offset.
             let offsets = BTreeMap::from_iter(group.offsets.iter().map(|at| (partition_of(at), at)));
             let topics = BTreeSet::from_iter(group.offsets.iter().map(|at| &at.topic));
-            let read = topics.into_iter().flat_map(|topic| {
-                cuts.range(TopicPartition::new(topic, 0)..=TopicPartition::new(topic, i32::MAX))
-            });
+            let read = topics
+                .into_iter()
+                .flat_map(|topic| cuts.range(TopicPartition::new(topic, 0)..=TopicPartition::new(topic, i32::MAX)));
             let losses = read.filter_map(|(at, cut)| cut.unread(offsets.get(at).copied()));
             let (records, span_ms) = losses.fold((0, None), |sum, one| (sum.0 + one.0, one.1.max(sum.1)));
             UnreadRecords { group: group.group.clone(), records, span_ms }
@@ -380,8 +380,10 @@ mod tests {
         let cut = PartitionCut { first_kept: 350, end: 350, ..Default::default() };
         let cuts = [("orders", 0), ("orders", 1), ("orders", 2), ("other", 0)];
         let cuts = cuts.map(|(topic, index)| (TopicPartition::new(topic, index), cut)).into();
-        let offset = |partition, committed| GroupOffset { topic: "orders".into(), partition, committed, ..Default::default() };
-        let group = DescribeGroupResponse { offsets: vec![offset(0, Some(322)), offset(1, None)], ..Default::default() };
+        let offset =
+            |partition, committed| GroupOffset { topic: "orders".into(), partition, committed, ..Default::default() };
+        let group =
+            DescribeGroupResponse { offsets: vec![offset(0, Some(322)), offset(1, None)], ..Default::default() };
         assert_eq!(RecordLoss::of(&cuts, &[group]).unread[0].records, 28 + 700);
     }
 }

@@ -256,10 +256,12 @@ mod tests {
             [(recently, long_ago, true), (long_ago, recently, true), (None, None, true), (long_ago, long_ago, false)]
         {
             let lag_ms = Some(3 * HOUR);
-            let offset = GroupOffset { committed: Some(0), log_end: Some(5), lag: Some(5), lag_ms, ..Default::default() };
+            let offset =
+                GroupOffset { committed: Some(0), log_end: Some(5), lag: Some(5), lag_ms, ..Default::default() };
             let history = Some(GroupHistory { emptied_ms, committed_ms, ..Default::default() });
             let group = &DescribeGroupResponse { offsets: vec![offset], history, ..Default::default() };
-            let facts = GroupFacts { group, earlier: None, transactions: &Default::default(), watch: &Default::default() };
+            let facts =
+                GroupFacts { group, earlier: None, transactions: &Default::default(), watch: &Default::default() };
             assert_eq!(facts.explain_at(NOW).trouble(300_000, NOW), is_late.then_some(GroupTrouble::Late));
         }
     }

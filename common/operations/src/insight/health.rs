@@ -751,10 +751,7 @@ mod tests {
             ..Default::default()
         };
         assert!(needs_person(&group("undated", None), 300_000, CLOCK));
-        let groups = vec![
-            group("old", Some(0)),
-            group("-a b", Some(CLOCK.now_ms - 900_000)),
-        ];
+        let groups = vec![group("old", Some(0)), group("-a b", Some(CLOCK.now_ms - 900_000))];
         assert_eq!(
             lines(&ClusterFacts { groups, ..healthy() }),
             ["-a b is 14 min behind on orders: no members since -900s | odradek group why -- '-a b'"]

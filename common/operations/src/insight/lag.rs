@@ -636,7 +636,11 @@ impl GroupLag {
             LagReason::OneMember { member, partitions, rate, others_rate } => {
                 let rates = rate.zip(*others_rate);
                 let rates = rates.map(|(own, others)| format!(", {} records/s, others {}", count(own), count(others)));
-                format!("one member lags: {member} ({}{})", counted(*partitions, "partition"), rates.unwrap_or_default())
+                format!(
+                    "one member lags: {member} ({}{})",
+                    counted(*partitions, "partition"),
+                    rates.unwrap_or_default()
+                )
             }
             LagReason::Stalled { observed_ms } => format!("no commit advanced within {}", span(*observed_ms)),
             LagReason::TooSlow { read_rate, write_rate } => {
@@ -763,7 +767,8 @@ mod tests {
     fn why(group: &DescribeGroupResponse, earlier: Option<&DescribeGroupResponse>) -> String {
         let transactional_id = Some("pay-3".to_owned());
         let started_ms = Some(CLOCK.now_ms - 3_000);
-        let open = OpenTransaction { transactional_id, producer_id: 1, first_offset: 700, started_ms, reached_from: 695 };
+        let open =
+            OpenTransaction { transactional_id, producer_id: 1, first_offset: 700, started_ms, reached_from: 695 };
         let transactions = &[(("orders".to_owned(), 0), open)].into();
         let earlier = earlier.map(|earlier| (earlier, 10_000));
         GroupFacts { group, earlier, transactions, watch: &GroupWatch::default() }.explain_at(CLOCK.now_ms).why(CLOCK)

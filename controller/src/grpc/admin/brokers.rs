@@ -155,6 +155,7 @@ fn decommission_status(
         moving: left.is_moving,
         waits_for: ids(&left.waits_for),
         offline: left.is_offline,
+        shrinks: left.shrinks,
     });
     Ok(proto::DecommissionStatus {
         broker_id: id.0,

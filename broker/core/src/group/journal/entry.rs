@@ -52,7 +52,8 @@ impl CauseKind {
     /// Like [`Self::of_departure`], but also recognises Kafka's admin client, which omits the member ID or gives its
     /// default reason.
     pub fn of_leave(member: &MemberIdentity) -> Self {
-        let is_admin = member.member_id.is_empty() || member.reason.as_deref() == Some("member was removed by an admin");
+        let is_admin =
+            member.member_id.is_empty() || member.reason.as_deref() == Some("member was removed by an admin");
         if is_admin { Self::Removed } else { Self::of_departure(&member.unknown_tagged_fields) }
     }
 

@@ -378,8 +378,7 @@ impl Journals {
             _ => loaded_ms,
         };
 
-        let mut history =
-            RebalanceHistory { since_ms, ..Default::default() };
+        let mut history = RebalanceHistory { since_ms, ..Default::default() };
         if !self.is_on() {
             return history;
         }

@@ -24,7 +24,12 @@ impl GroupShard {
         Ok(match request {
             ShareRequest::Heartbeat(_, request) if request.member_epoch == LEFT_EPOCH => {
                 let member = self.expect_share_group(id)?.members.expect_member(&request.member_id)?.id.clone();
-                self.remove_members(id, &[member], (CauseKind::of_departure(&request.unknown_tagged_fields), "has left"), turn);
+                self.remove_members(
+                    id,
+                    &[member],
+                    (CauseKind::of_departure(&request.unknown_tagged_fields), "has left"),
+                    turn,
+                );
                 GroupResponse::ShareHeartbeat(ShareGroupHeartbeatResponse {
                     member_id: Some(request.member_id.detached()),
                     member_epoch: LEFT_EPOCH,

@@ -127,7 +127,12 @@ impl GroupShard {
             write(id, [StreamsRecord::Members(record)], turn);
         } else {
             let member = member.id.clone();
-            self.remove_members(id, &[member], (CauseKind::of_departure(&request.unknown_tagged_fields), "has left"), turn);
+            self.remove_members(
+                id,
+                &[member],
+                (CauseKind::of_departure(&request.unknown_tagged_fields), "has left"),
+                turn,
+            );
         }
 
         let response = StreamsGroupHeartbeatResponse {

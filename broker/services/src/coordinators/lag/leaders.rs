@@ -145,7 +145,12 @@ impl LeaderOffsets<'_> {
                 }
                 let numbers = offsets.into_iter().map(|unread| match wanted {
                     EARLIEST => replicas.first_refused_read(at.id, unread.offset),
-                    _ => replicas.encoded_oldest_unread(at.id, LeaderEpoch::NONE, unread.offset, Isolation::ReadUncommitted),
+                    _ => replicas.encoded_oldest_unread(
+                        at.id,
+                        LeaderEpoch::NONE,
+                        unread.offset,
+                        Isolation::ReadUncommitted,
+                    ),
                 });
                 let answer = end.map(|end| (end.offset.0, numbers.collect()));
                 (at, answer)

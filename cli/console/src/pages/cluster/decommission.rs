@@ -3,10 +3,10 @@
 use odradek_client::admin::Admin;
 use odradek_client::error::ErrorKind;
 use odradek_operations::cluster::brokers;
-use odradek_proto::admin::{BrokerDescription, ListBrokersRequest};
+use odradek_proto::admin::{BrokerDescription, DecommissionStatus, ListBrokersRequest};
 
 use super::MOVES;
-use super::plan::disk_effect;
+use super::plan::{disk_effect, throttle_effect, throttle_text};
 use crate::prelude::*;
 
 pub struct Decommission;
@@ -40,9 +40,10 @@ impl Action for Decommission {
 
         // A broker that is down reports no sizes, so fall back to the partition sizes that the other replicas report.
         let held = |topic: &str, index: i32| snapshot.topic(topic)?.partitions.get(index as usize)?.bytes;
-        let bytes = brokers::bytes_left(&client, &status)
-            .await
-            .or_else(|| status.partitions.iter().map(|one| held(&one.topic, one.partition)).sum());
+        let bytes = brokers::bytes_left(&client, &status).await.or_else(|| {
+            status.partitions.iter().filter(|one| !one.shrinks).map(|one| held(&one.topic, one.partition)).sum()
+        });
+        let throttle = brokers::throttle(&client, &status).await;
         let offline = brokers::offline_partitions(&status);
         let names = ui::some_of(v, offline.iter().map(ui::name));
         let stuck = say!(v, { "It does not end while these partitions have no leader: "(names) }, {
@@ -55,7 +56,8 @@ impl Action for Decommission {
 
         Ok(preview
             .effects((!offline.is_empty()).then(|| ActionEffect::bad(v.t("offline", "离线"), stuck).note(remedy)))
-            .effects(effects(v, &broker, bytes))
+            .effects(effects(v, &broker, &status, bytes))
+            .effects(throttle.map(|reach| throttle_effect(v, reach)))
             .effects(disk_effect(v, &status.disks))
             .undo(v.t(
                 "Stop it while it runs; moved replicas do not return. After its end, start the broker again.",
@@ -71,16 +73,31 @@ impl Action for Decommission {
     }
 }
 
-fn effects(v: &Reader, broker: &BrokerDescription, bytes: Option<u64>) -> Vec<ActionEffect> {
-    let count = v.counted(broker.replicas, "replica moves|replicas move", "个副本");
+fn effects(
+    v: &Reader,
+    broker: &BrokerDescription,
+    status: &DecommissionStatus,
+    bytes: Option<u64>,
+) -> Vec<ActionEffect> {
+    let shrinking = status.partitions.iter().filter(|one| one.shrinks).count();
+    let count = v.counted(status.partitions.len() - shrinking, "replica moves|replicas move", "个副本");
     let size = bytes.map_or_else(|| v.t("of unknown size", "大小未知").to_owned(), |bytes| v.bytes(bytes));
     let moves =
         html! { b { (tr!(v, "{count} to other brokers, {size} in all", "{count}将迁到其他 Broker，共 {size}")) } };
     let note = v.t(
-        "They move a few at a time, and no partition has fewer replicas meanwhile.",
-        "迁移分批进行，期间各分区的副本数不会减少。",
+        "They move a few at a time, and their partitions keep their replication factor.",
+        "迁移分批进行，这些分区的副本数不会减少。",
     );
     let mut effects = vec![ActionEffect::plain(v.t("replication", "复制"), moves).note(note)];
+    if shrinking > 0 {
+        let count = v.counted(shrinking, "partition loses|partitions lose", "个分区");
+        let text = html! { b { (tr!(v, "{count} a replica", "{count}将减少一个副本")) } };
+        let note = v.t(
+            "They have the default replication factor, and every remaining broker has a replica already.",
+            "它们使用默认副本数，且其余每个 Broker 都已有副本。",
+        );
+        effects.push(ActionEffect::warn(v.t("safety", "安全"), text).note(note));
+    }
     if broker.leaders > 0 {
         let count = v.counted(broker.leaders, "partition changes its|partitions change their", "个分区");
         effects
@@ -177,7 +194,11 @@ pub async fn progress(v: &Visit, client: &Client, id: i32) -> Result<Html, Clien
         @if let Some(size) = bytes.map(|bytes| v.bytes(bytes)) { (tr!(v, ", {size}", "，{size}")) }
         @if let Some(span) = left.map(|ms| v.span_words(ms.max(1000))) { (tr!(v, ", about {span}", "，约需 {span}")) }
     };
-    let detail = html! { a href=(Url::new(MOVES)) { (tr!(v, "Moving now: {moving}", "正在迁移：{moving}")) } };
+    let throttle = brokers::throttle(client, &status).await;
+    let detail = html! {
+        @if let Some(reach) = throttle { (throttle_text(v, reach)) " " }
+        a href=(Url::new(MOVES)) { (tr!(v, "Moving now: {moving}", "正在迁移：{moving}")) }
+    };
     let stop = ui::action(v, &Url::new(Recommission::PATH).with("id", id), v.t("Keep the broker…", "保留该 Broker…"));
     Ok(ui::attention([ui::concern(Tone::Warn, v.t("leaving", "下线中"), headline, detail, stop)]))
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_operations::cluster::facts::MinIsr;
 use odradek_operations::cluster::partitions::moves::{self, MoveOptions};
-use odradek_operations::cluster::partitions::throttle;
+use odradek_operations::cluster::partitions::throttle::{self, ThrottleReach};
 use odradek_operations::undo::readable_value;
 use odradek_proto::admin::{DiskOutlook, PartitionOutcome, PlannedMove, Reassignment};
 
@@ -75,7 +75,12 @@ impl MovePlan {
         for (planned, topic) in self.moves.iter().filter_map(|one| Some((one, chosen.topic(&one.topic)?))) {
             sum.add(planned, topic);
         }
-        let mut effects = sum.effects(v, &chosen.snapshot, self.rate);
+        let inherited = match self.rate {
+            Some(_) => None,
+            None => moves::inherited_throttle(&chosen.client, &self.requests().0).await,
+        };
+        let pace = inherited.map(|reach| throttle_effect(v, reach)).or_else(|| sum.pace(v, self.rate));
+        let mut effects = sum.effects(v, &chosen.snapshot, pace);
         effects.extend(self.effects_by_controllers(v, chosen).await);
 
         let topics = BTreeSet::from_iter(self.moves.iter().map(|one| one.topic.as_str()));
@@ -133,6 +138,26 @@ pub fn disk_effect(v: &Reader, disks: &[DiskOutlook]) -> Option<ActionEffect> {
     Some(effect.note(ui::some_of(v, disks.iter().map(usage))))
 }
 
+/// Warns of a throttle that an action does not set, but is subject to.
+pub fn throttle_effect(v: &Reader, reach: ThrottleReach) -> ActionEffect {
+    let removal =
+        html! { a href=(Url::new(MOVES)) { (v.t("Remove it on the page of the moves.", "可在迁移页面移除。")) } };
+    ActionEffect::warn(v.t("throttle", "限速"), html! { b { (throttle_text(v, reach)) } }).note(removal)
+}
+
+pub fn throttle_text(v: &Reader, ThrottleReach { partitions, rate }: ThrottleReach) -> String {
+    let rate = rate.map_or_else(|| v.t("an unknown rate", "未知速率").to_owned(), |rate| v.byte_rate(rate));
+    if partitions == 0 {
+        return tr!(
+            v,
+            "A throttle of {rate} remains. It limits no running move, but can slow replicas that catch up.",
+            "仍有 {rate} 的限速。它不限制任何进行中的迁移，但可能拖慢追赶中的副本。"
+        );
+    }
+    let count = v.counted(partitions, "partition", "个分区");
+    tr!(v, "A throttle of {rate} is in force for {count}.", "{rate} 的限速对 {count}生效。")
+}
+
 /// Summarises per-partition outcomes as success, partial failure or an error. The error name `harmless` means that a
 /// partition needed no change, and does not count as a failure.
 pub fn done(outcomes: &[PartitionOutcome], harmless: &str, flash: impl FnOnce(usize) -> String) -> PageResult<Done> {
@@ -147,8 +172,8 @@ pub fn done(outcomes: &[PartitionOutcome], harmless: &str, flash: impl FnOnce(us
 
 pub fn throttle_field(v: &Visit) -> Html {
     let hint = v.t(
-        "The maximum that each broker copies per second. Empty: no limit.",
-        "每个 Broker 每秒最多复制的数据量。留空表示不限速。",
+        "The maximum that each broker copies per second. Empty: sets no throttle.",
+        "每个 Broker 每秒最多复制的数据量。留空表示不设置限速。",
     );
     Field::text(v, "throttle", v.t("Throttle", "限速")).placeholder("20MiB/s").hint(hint).to_html()
 }
@@ -226,11 +251,11 @@ impl MoveEffects {
         (busiest as f64 * 1000.0 / rate as f64) as i64
     }
 
-    fn effects(&self, v: &Reader, snapshot: &ClusterSnapshot, rate: Option<u64>) -> Vec<ActionEffect> {
+    fn effects(&self, v: &Reader, snapshot: &ClusterSnapshot, pace: Option<ActionEffect>) -> Vec<ActionEffect> {
         let mut effects = self.risks(v, snapshot);
         if self.new_replicas > 0 {
             effects.push(self.copies(v));
-            effects.extend(self.pace(v, rate));
+            effects.extend(pace);
         }
         if self.freed_bytes > 0 {
             let size = v.bytes(self.freed_bytes);

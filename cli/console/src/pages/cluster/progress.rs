@@ -6,11 +6,11 @@ use std::time::Duration;
 use odradek_client::kafka::log_dirs::ReplicaSizes;
 use odradek_common::time::Instant;
 use odradek_operations::cluster::partitions::moves::{self, CopiedBytes, MovePace};
-use odradek_operations::cluster::partitions::throttle;
+use odradek_operations::cluster::partitions::throttle::{PartitionCopy, ThrottleReach};
 use odradek_proto::admin::OngoingReassignment;
 use parking_lot::Mutex;
 
-use super::plan::id_list;
+use super::plan::{id_list, throttle_text};
 use super::reassign::{CancelMoves, Reassign, Throttle};
 use super::{MOVES, elect, tabs};
 use crate::prelude::*;
@@ -53,11 +53,16 @@ pub async fn show(v: &Visit) -> PageResult {
     let snapshot = v.console.watcher.ready().await;
     let client = v.cluster().await?;
     let ongoing = moves::ongoing(&mut client.admin()?, &[]).await?;
-    let mut brokers = client.brokers().await?;
-    let (sizes, rates) = tokio::join!(moves::sizes(&client, &ongoing), throttle::rates(&mut brokers));
+    let copies = ongoing.iter().map(|one| PartitionCopy {
+        topic: &one.topic,
+        partition: one.partition,
+        targets: Some(&one.adding),
+    });
+    let copies = Vec::from_iter(copies);
+    let (sizes, reach) = tokio::join!(moves::sizes(&client, &ongoing), ThrottleReach::read(&client, &copies));
 
-    let rate = rates.as_ref().ok().and_then(|rates| rates.values().flatten().min().copied());
-    let is_throttled = rates.as_ref().is_ok_and(|rates| !rates.is_empty());
+    let throttle = reach.as_ref().ok().copied().flatten();
+    let rate = throttle.filter(|reach| reach.partitions == ongoing.len()).and_then(|reach| reach.rate);
     let copied = moves::all_copied(&ongoing, &sizes).filter(|_| !ongoing.is_empty());
     let measured = copied.and_then(|sum| v.console.paces.ms_left(None, sum.total - sum.done, client.world.instant()));
     let by_throttle = rate
@@ -75,8 +80,8 @@ pub async fn show(v: &Visit) -> PageResult {
         (tabs(v, MOVES))
         div {
             @if let Some(copied) = copied { (progress_bar(v, copied)) }
-            @if let Err(error) = &rates { (ui::notice(Tone::Warn, ui::message(&error.message))) }
-            (throttle_notice(v, is_throttled, rate, ongoing.is_empty()))
+            @if let Err(error) = &reach { (ui::notice(Tone::Warn, ui::message(&error.message))) }
+            @if let Some(reach) = throttle { (throttle_notice(v, reach)) }
             p.buttons {
                 (ui::action(v, &Url::new(Reassign::PATH), v.t("Plan a reassignment…", "规划重分配…")))
                 @if !ongoing.is_empty() {
@@ -124,22 +129,10 @@ fn progress_bar(v: &Reader, CopiedBytes { done, total }: CopiedBytes) -> Html {
     }
 }
 
-fn throttle_notice(v: &Visit, is_throttled: bool, rate: Option<u64>, is_idle: bool) -> Html {
-    let rate = rate.map_or_else(|| v.t("an unknown rate", "未知速率").to_owned(), |rate| v.byte_rate(rate));
+fn throttle_notice(v: &Visit, reach: ThrottleReach) -> Html {
     let removal = ui::action(v, &Url::new(Throttle::PATH).with("off", "yes"), v.t("Remove the throttle…", "移除限速…"));
-    let (tone, text) = if is_idle {
-        (
-            Tone::Warn,
-            tr!(
-                v,
-                "A throttle of {rate} remains, and can slow replicas that catch up.",
-                "仍有 {rate} 的限速，可能拖慢追赶中的副本。"
-            ),
-        )
-    } else {
-        (Tone::Plain, tr!(v, "Each broker copies at most {rate}.", "每个 Broker 的复制速率上限为 {rate}。"))
-    };
-    html! { @if is_throttled { (ui::notice(tone, html! { (text) " " (removal) })) } }
+    let tone = if reach.partitions == 0 { Tone::Warn } else { Tone::Plain };
+    ui::notice(tone, html! { (throttle_text(v, reach)) " " (removal) })
 }
 
 fn table(v: &Visit, ongoing: &[OngoingReassignment], sizes: &ReplicaSizes) -> Html {

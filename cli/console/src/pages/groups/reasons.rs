@@ -345,7 +345,11 @@ fn speed(v: &Reader, reason: &LagReason) -> String {
             let rates = rate.zip(*others_rate).map(|(rate, others)| {
                 let rate = records(&rate);
                 let others = v.number(others);
-                tr!(v, " It handles {rate} a second, and the others {others} each.", "它每秒处理 {rate}，其他成员各 {others} 条。")
+                tr!(
+                    v,
+                    " It handles {rate} a second, and the others {others} each.",
+                    "它每秒处理 {rate}，其他成员各 {others} 条。"
+                )
             });
             let lead = tr!(
                 v,
@@ -486,7 +490,10 @@ pub(super) fn remedy(v: &Reader, lag: &GroupLag) -> Option<(&'static str, &'stat
             ("检查该成员，或增加消费者", "新增的成员可以接管它的部分分区。"),
         ),
         LagReason::Stalled { .. } => v.t(
-            ("Read the members' logs", "They may commit rarely, or be stuck. Each offset below links to the next record."),
+            (
+                "Read the members' logs",
+                "They may commit rarely, or be stuck. Each offset below links to the next record.",
+            ),
             ("查看成员的日志", "它们可能很少提交，也可能卡住了。下方的每个位移都链接到下一条记录。"),
         ),
         LagReason::TooSlow { .. } | LagReason::Behind { .. } => v.t(

@@ -6,7 +6,7 @@ use odradek_client::relay::groups::SHARE;
 use odradek_common::TopicPartition;
 use odradek_operations::backlog::Backlog;
 use odradek_operations::insight::lag::LagReason;
-use odradek_operations::reset::{commit_without_member, OffsetMove, RecordStretch, ResetPreview, SHARE_RESET_NOTE};
+use odradek_operations::reset::{OffsetMove, RecordStretch, ResetPreview, SHARE_RESET_NOTE, commit_without_member};
 use odradek_proto::admin::{OffsetReset, ResetKind};
 
 use super::{describe, offset_title, reset_config, topics_of};
@@ -166,7 +166,8 @@ async fn running_job(v: &Visit, group: &str) -> PageResult<Option<ActionEffect>>
     };
     Ok(at_ms.map(|at_ms| {
         let age = v.span_words((v.now_ms - at_ms).max(1000));
-        let text = tr!(v, "A client that is no member committed offsets {age} ago", "{age}前有非成员的客户端提交了位移");
+        let text =
+            tr!(v, "A client that is no member committed offsets {age} ago", "{age}前有非成员的客户端提交了位移");
         let note = v.t(
             "If it is a job that uses assign(), as Flink does, stop it first: its next commit undoes this change.",
             "如果是使用 assign() 的作业（如 Flink），请先停止它：它的下一次提交会覆盖此更改。",

@@ -57,7 +57,9 @@ fn amount(v: &Reader, loss: &RecordLoss, is_retention: bool) -> Option<ActionEff
     }
     let count = v.counted(loss.records, "record is|records are", "条记录");
     let text = match loss.bytes.map(|bytes| v.bytes(bytes)) {
-        Some(size) => tr!(v, "Up to {count} deleted, about {size} on all replicas", "最多 {count}将被删除，所有副本共约 {size}"),
+        Some(size) => {
+            tr!(v, "Up to {count} deleted, about {size} on all replicas", "最多 {count}将被删除，所有副本共约 {size}")
+        }
         None => tr!(v, "Up to {count} deleted", "最多 {count}将被删除"),
     };
     let note = if is_retention {

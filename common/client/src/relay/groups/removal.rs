@@ -146,13 +146,25 @@ async fn leave_by_heartbeat(
     let member_epoch = LEAVE_EPOCH;
     let unknown_tagged_fields = vec![own::numbers_field(own::MEMBER_REMOVAL, [])];
     let code = if kind == SHARE {
-        let request = ShareGroupHeartbeatRequest { group_id, member_id, member_epoch, unknown_tagged_fields, ..Default::default() };
+        let request = ShareGroupHeartbeatRequest {
+            group_id,
+            member_id,
+            member_epoch,
+            unknown_tagged_fields,
+            ..Default::default()
+        };
         let answer = relay.ask_coordinator(key, SHARE_HEARTBEAT, &request, |it| ErrorCode::from_code(it.error_code));
         answer.await?.response.error_code
     } else {
         let instance_id = row.instance_id.as_ref().map(Str::from);
-        let request =
-            StreamsGroupHeartbeatRequest { group_id, member_id, member_epoch, instance_id, unknown_tagged_fields, ..Default::default() };
+        let request = StreamsGroupHeartbeatRequest {
+            group_id,
+            member_id,
+            member_epoch,
+            instance_id,
+            unknown_tagged_fields,
+            ..Default::default()
+        };
         let answer = relay.ask_coordinator(key, STREAMS_HEARTBEAT, &request, |it| ErrorCode::from_code(it.error_code));
         answer.await?.response.error_code
     };

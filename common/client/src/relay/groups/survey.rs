@@ -275,12 +275,17 @@ pub(super) async fn add_uncommitted(relay: &Relay, group: &mut DescribeGroupResp
 
 /// Returns the timestamp of the first record at or after each given offset, encoded as in [`own::OLDEST_UNREAD`].
 /// Apache Kafka returns none.
-pub async fn oldest_unread(relay: &Relay, asked: Vec<(TopicPartition, i64)>, isolation: Isolation) -> BTreeMap<(TopicPartition, i64), i64> {
+pub async fn oldest_unread(
+    relay: &Relay,
+    asked: Vec<(TopicPartition, i64)>,
+    isolation: Isolation,
+) -> BTreeMap<(TopicPartition, i64), i64> {
     let mut found = BTreeMap::new();
     for batch in asked.chunks(own::OLDEST_UNREAD_OFFSETS_MAX) {
         let mut offsets = BTreeMap::<TopicPartition, Vec<i64>>::new();
         batch.iter().for_each(|(at, offset)| offsets.entry(at.clone()).or_default().push(*offset));
-        let queries = offsets.iter().map(|(at, offsets)| (at.clone(), FieldQuery::oldest_unread(offsets, isolation))).collect();
+        let queries =
+            offsets.iter().map(|(at, offsets)| (at.clone(), FieldQuery::oldest_unread(offsets, isolation))).collect();
         let answers = relay.ask_leaders(queries).await;
         for (at, offsets) in offsets {
             let timestamps = offsets.into_iter().zip(answers.of(&at).unwrap_or_default());
@@ -316,7 +321,9 @@ impl LeaderQuery for FieldQuery {
     const VERSION: i16 = OffsetQuery::VERSION;
 
     fn request(topics: impl Iterator<Item = (Str, Vec<(i32, Self)>)>) -> ListOffsetsRequest {
-        offsets::request(topics, |Self { field, reads_committed }| (OffsetQuery { reads_committed, ..OffsetQuery::LATEST }, Some(field)))
+        offsets::request(topics, |Self { field, reads_committed }| {
+            (OffsetQuery { reads_committed, ..OffsetQuery::LATEST }, Some(field))
+        })
     }
 
     fn answers(response: ListOffsetsResponse, mut report: impl FnMut(&str, i32, i16, Vec<i64>)) {

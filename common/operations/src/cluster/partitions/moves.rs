@@ -11,7 +11,7 @@ use odradek_proto::admin::{
 use odradek_wire::{DescribeClusterRequest, own};
 use prost::Message;
 
-use super::throttle;
+use super::throttle::{self, PartitionCopy, ThrottleReach};
 use crate::Client;
 use crate::cluster::{BrokerClient, ClusterAdmin};
 
@@ -79,6 +79,16 @@ pub async fn start(
         throttle::set(&mut admin, &mut client.brokers().await?, moves, rate).await?;
     }
     alter(&mut admin, moves, options).await
+}
+
+/// Returns the throttle that is in force for `moves`, if they are started without one of their own.
+pub async fn inherited_throttle(client: &Client, moves: &[Reassignment]) -> Option<ThrottleReach> {
+    let copies = moves.iter().map(|one| PartitionCopy {
+        topic: &one.topic,
+        partition: one.partition(),
+        targets: Some(&one.replicas),
+    });
+    ThrottleReach::inherited(client, &Vec::from_iter(copies)).await
 }
 
 /// Cancels the moves of these topics and partitions. Returns the outcome of each.

@@ -5,10 +5,11 @@
 //! itself.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use odradek_client::error::ClientError;
-use odradek_client::text::ValueError;
 use odradek_client::text::units::byte_rate;
+use odradek_client::text::{ValueError, ids};
 use odradek_common::PartitionIndex;
 use odradek_common::config::VALUE_BYTES_MAX;
 use odradek_proto::admin::ConfigResourceType::{self, Broker, Topic};
@@ -17,11 +18,13 @@ use odradek_proto::admin::{AlterConfigsRequest, ConfigResource, Reassignment};
 use super::moves::ongoing;
 use crate::Client;
 use crate::cluster::configs::changes::{alter_all, set_or_delete};
-use crate::cluster::configs::owner_of;
-use crate::cluster::{BrokerClient, ClusterAdmin, configs};
+use crate::cluster::identity::at_controllers;
+use crate::cluster::{BrokerClient, ClusterAdmin, Image, configs};
 
 const RATES: [&str; 2] = ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
 const REPLICAS: [&str; 2] = ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
+/// How long to look for the controllers, to which a firewall may drop packets.
+const CONTROLLER_SEARCH_MAX: Duration = Duration::from_secs(3);
 
 /// A throttle rate in bytes per second. `None` removes the throttle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +62,7 @@ impl ThrottledReplicas {
     }
 }
 
-/// Throttles the running reassignments to `rate`, or removes the throttle from all topics and live brokers if it is
+/// Throttles the running reassignments to `rate`, or removes the throttle from all topics and brokers if it is
 /// `None`. Returns the number of running reassignments.
 pub async fn change(client: &Client, rate: Option<u64>) -> Result<usize, ClientError> {
     let mut admin = client.admin()?;
@@ -104,50 +107,161 @@ pub(super) async fn set(
         return Ok(());
     }
 
-    for id in serving(brokers).await? {
-        let values = RATES.map(|name| (name, Some(rate.to_string())));
-        admin.call(&format!("broker {id}"), request(Broker, id, values)).await?;
+    // A broker that cannot be reached does not prevent the moves, since the other end of each copy has the rate too.
+    for broker in crate::cluster::brokers::list(admin).await? {
+        set_rates(admin, brokers, broker.broker_id.to_string(), broker.fenced, Some(rate)).await?;
     }
     let lists = topics.into_iter();
     let lists = lists.map(|(topic, lists)| request(Topic, topic, REPLICAS.into_iter().zip(lists.values().map(Some))));
     alter_all(admin, &lists.collect::<Vec<_>>(), false).await
 }
 
-/// Removes the throttled replica lists from all topics, and the throttle rates from the cluster default and the live
-/// brokers.
+/// Removes the throttled replica lists from all topics, and the throttle rates from the cluster default and the
+/// brokers. Fails if a broker that is down may keep its rate.
 async fn remove(admin: &mut ClusterAdmin, brokers: &mut BrokerClient) -> Result<(), ClientError> {
-    let topics = brokers.metadata(None).await?.topics.into_iter();
-    let topics = topics.filter_map(|topic| Some((Topic, topic.name?.into()))).collect();
-    let lists = configs::effective(brokers, topics, &REPLICAS).await?.into_iter();
-    let throttled = lists.filter(|(_, lists)| lists.values().any(|list| !list.is_empty()));
-    let removals = throttled.map(|(topic, _)| request(Topic, topic, REPLICAS.map(|name| (name, None))));
+    let topics = brokers.metadata(None).await?.topics.into_iter().filter_map(|topic| Some(topic.name?.into()));
+    let throttled = replica_lists(brokers, topics).await?.into_keys();
+    let removals = throttled.map(|topic| request(Topic, topic, REPLICAS.map(|name| (name, None))));
     alter_all(admin, &removals.collect::<Vec<_>>(), false).await?;
-    // Remove the rates last, so that `rates` still detects the throttle if the removal is interrupted.
-    for owner in rates(brokers).await?.into_keys() {
-        admin.call(&format!("broker {owner}"), request(Broker, owner, RATES.map(|name| (name, None)))).await?;
-    }
-    Ok(())
-}
 
-/// Returns the lower of the leader and follower throttle rates of each live broker that is throttled, by broker ID. The
-/// empty ID is the cluster-wide default. A rate is `None` if the broker hides it.
-pub async fn rates(brokers: &mut BrokerClient) -> Result<BTreeMap<String, Option<u64>>, ClientError> {
-    let mut found = BTreeMap::new();
-    for id in std::iter::once(String::new()).chain(serving(brokers).await?) {
-        let resource = (Broker, id.clone());
-        let mut owner = owner_of(brokers, &resource).await?;
-        for own in configs::own(owner.as_mut().unwrap_or(brokers), vec![resource]).await? {
-            let values: Vec<&String> = RATES.iter().filter_map(|name| own.configs.get(*name)).collect();
-            if !values.is_empty() {
-                found.insert(id.clone(), values.iter().filter_map(|value| value.parse().ok()).min());
-            }
+    // Remove the rates last, so that the throttle is still detected if the removal is interrupted.
+    let registered = crate::cluster::brokers::list(admin).await?;
+    let down = Vec::from_iter(registered.iter().filter(|broker| broker.fenced).map(|broker| broker.broker_id));
+    let (rates, mut gaps) = rates(admin).await?;
+    let mut missed = Vec::new();
+    for owner in BTreeSet::from_iter(rates.into_keys().chain(down.iter().map(i32::to_string))) {
+        let id = owner.parse::<i32>().ok();
+        let is_down = id.is_some_and(|id| !registered.iter().any(|broker| broker.broker_id == id && !broker.fenced));
+        if !set_rates(admin, brokers, owner, is_down, None).await? {
+            missed.extend(id);
         }
     }
-    Ok(found)
+    if !missed.is_empty() {
+        gaps.push(ClientError::failed(format!("broker {} is down", ids(&missed))));
+    }
+    let Some(gap) = gaps.pop() else { return Ok(()) };
+    Err(gap.reworded(|gap| format!("{gap}; it may keep its rate, so remove the throttle again when it is back")))
 }
 
-async fn serving(brokers: &mut BrokerClient) -> Result<Vec<String>, ClientError> {
-    Ok(brokers.metadata(Some(&[])).await?.brokers.iter().map(|broker| broker.node_id.to_string()).collect())
+/// Sets or deletes the rates of a broker, or of the cluster default if `owner` is empty. Returns false if the broker is
+/// down and no controller of Odradek can be reached, because the Kafka protocol needs the broker itself.
+async fn set_rates(
+    admin: &mut ClusterAdmin,
+    brokers: &mut BrokerClient,
+    owner: String,
+    is_down: bool,
+    rate: Option<u64>,
+) -> Result<bool, ClientError> {
+    let subject = format!("broker {owner}");
+    let request = request(Broker, owner, RATES.map(|name| (name, rate.map(|rate| rate.to_string()))));
+    if is_down && matches!(admin, ClusterAdmin::Brokers(_)) {
+        return Ok(at_controllers(brokers, &subject, &request, CONTROLLER_SEARCH_MAX).await?.is_some());
+    }
+    admin.call(&subject, request).await.map(|_| true)
+}
+
+/// Config values by the name of their broker or topic, and then by the name of the config.
+type ConfigsByOwner = BTreeMap<String, BTreeMap<String, String>>;
+
+/// Returns the configs of the brokers that have a rate, and an error for each broker whose configs are missing. The
+/// empty name is the cluster-wide default.
+async fn rates(admin: &mut ClusterAdmin) -> Result<(ConfigsByOwner, Vec<ClientError>), ClientError> {
+    let (resources, gaps) = configs::list(admin, Broker).await?;
+    let throttled = resources.into_iter().filter(|one| RATES.iter().any(|name| one.configs.contains_key(*name)));
+    let named =
+        throttled.map(|one| (one.resource.unwrap_or_default().name().to_owned(), one.configs.into_iter().collect()));
+    Ok((named.collect(), gaps))
+}
+
+/// Returns the [`REPLICAS`] configs of those `topics` that list any replica.
+async fn replica_lists(
+    brokers: &mut BrokerClient,
+    topics: impl Iterator<Item = String>,
+) -> Result<ConfigsByOwner, ClientError> {
+    let mut lists = configs::effective(brokers, topics.map(|topic| (Topic, topic)).collect(), &REPLICAS).await?;
+    lists.retain(|_, lists| lists.values().any(|list| !list.is_empty()));
+    Ok(lists)
+}
+
+/// A partition that brokers copy, or are about to.
+pub struct PartitionCopy<'a> {
+    pub topic: &'a str,
+    pub partition: i32,
+    /// The target replicas. Those in the ISR copy nothing. `None` stands for any broker, as in a decommission.
+    pub targets: Option<&'a [i32]>,
+}
+
+/// The throttle that is in force for some copies. A rate limits only the replicas that their topic lists.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ThrottleReach {
+    /// The number of partitions that are throttled.
+    pub partitions: usize,
+    /// The lowest rate that applies to them or, if there are none, that is configured. `None` if brokers hide it.
+    pub rate: Option<u64>,
+}
+
+impl ThrottleReach {
+    /// Finds out which of `copies` are throttled. Returns `None` if no rate is configured at all.
+    pub async fn read(client: &Client, copies: &[PartitionCopy<'_>]) -> Result<Option<Self>, ClientError> {
+        let (rates, mut gaps) = rates(&mut client.admin()?).await?;
+        if rates.is_empty() {
+            return gaps.pop().map_or(Ok(None), Err);
+        }
+        let mut brokers = client.brokers().await?;
+        let topics = BTreeSet::from_iter(copies.iter().map(|copy| copy.topic.to_owned()));
+        let lists = replica_lists(&mut brokers, topics.into_iter()).await?;
+        let image = brokers.recent_image().await?;
+
+        let configs = ThrottleConfigs { rates, lists };
+        let limits = copies.iter().map(|copy| configs.limits(copy, ends(&image, copy)));
+        let limits = Vec::from_iter(limits.filter(|limits| !limits.is_empty()));
+        let configured =
+            configs.rates.values().flat_map(|own| RATES.iter().filter_map(|name| own.get(*name)?.parse().ok()));
+        let rate = if limits.is_empty() { configured.min() } else { limits.iter().flatten().flatten().min().copied() };
+        Ok(Some(Self { partitions: limits.len(), rate }))
+    }
+
+    /// Returns the throttle that will slow `copies` although their caller sets none. It is only for a warning, so an
+    /// error gives `None`.
+    pub async fn inherited(client: &Client, copies: &[PartitionCopy<'_>]) -> Option<Self> {
+        if copies.is_empty() {
+            return None;
+        }
+        let reach = Self::read(&client.within(CONTROLLER_SEARCH_MAX), copies).await;
+        reach.ok().flatten().filter(|reach| reach.partitions > 0)
+    }
+}
+
+/// Returns the brokers that send a copy, and those that fetch it.
+fn ends(image: &Image, copy: &PartitionCopy<'_>) -> [Vec<i32>; 2] {
+    let Some(partition) = image.partition_by_name(copy.topic, PartitionIndex(copy.partition)) else {
+        return Default::default();
+    };
+    let mut targets = copy.targets.map_or_else(|| image.brokers().map(|broker| broker.id.0).collect(), <[i32]>::to_vec);
+    targets.retain(|id| !partition.isr.iter().any(|member| member.0 == *id));
+    [Vec::from_iter((!targets.is_empty()).then_some(partition.leader.0)), targets]
+}
+
+struct ThrottleConfigs {
+    rates: ConfigsByOwner,
+    lists: ConfigsByOwner,
+}
+
+impl ThrottleConfigs {
+    /// Returns the rate of each of the `ends` that throttles `copy`. A hidden rate is `None`.
+    fn limits(&self, copy: &PartitionCopy<'_>, ends: [Vec<i32>; 2]) -> Vec<Option<u64>> {
+        let limit = |side: usize, id: i32| {
+            let own = format!("{}:{id}", copy.partition);
+            let mut listed = self.lists.get(copy.topic)?.get(REPLICAS[side])?.split(',').map(str::trim);
+            listed.find(|entry| *entry == "*" || *entry == own)?;
+            let rate =
+                [id.to_string(), String::new()].iter().find_map(|owner| self.rates.get(owner)?.get(RATES[side]))?;
+            // Kafka's default, `i64::MAX`, means no limit.
+            Some(rate.trim().parse().ok()).filter(|rate| *rate != Some(i64::MAX as u64))
+        };
+        let sides = ends.into_iter().enumerate().flat_map(|(side, ids)| ids.into_iter().map(move |id| (side, id)));
+        sides.filter_map(|(side, id)| limit(side, id)).collect()
+    }
 }
 
 /// Builds a request that sets configs on one resource. A value of `None` deletes the config.
@@ -179,5 +293,27 @@ mod tests {
         (0..3000).for_each(|partition| replicas.add(partition, &[1, 2], &[3]));
         let [sources, targets] = replicas.values();
         assert_eq!((sources.as_str(), targets.split(',').count()), ("*", 3000));
+    }
+
+    #[test]
+    fn a_rate_limits_only_the_listed_replicas_of_its_own_side() {
+        let of =
+            |owner: &str, name: &str, value: &str| (owner.to_owned(), [(name.to_owned(), value.to_owned())].into());
+        let configs = ThrottleConfigs {
+            rates: [of("", RATES[1], "900"), of("1", RATES[0], "100"), of("3", RATES[1], "300")].into(),
+            lists: [of("sent", REPLICAS[0], "0:1, 0:2"), of("fetched", REPLICAS[1], "*")].into(),
+        };
+        for (topic, partition, leader, target, expected) in [
+            ("sent", 0, 1, 3, Some(100)),
+            ("sent", 1, 1, 3, None),
+            ("sent", 0, 2, 3, None),
+            ("fetched", 7, 1, 3, Some(300)),
+            ("fetched", 7, 1, 4, Some(900)),
+            ("other", 0, 1, 3, None),
+        ] {
+            let limits =
+                configs.limits(&PartitionCopy { topic, partition, targets: None }, [vec![leader], vec![target]]);
+            assert_eq!(limits, Vec::from_iter(expected.map(Some)), "{topic}:{partition} from {leader} to {target}");
+        }
     }
 }
