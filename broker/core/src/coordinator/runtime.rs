@@ -465,9 +465,9 @@ impl<S: Shard> Runtime<S> {
                 self.settle(work.pending, AppendOutcome::Committed, now, rng, log, done);
             }
             Err(error) => {
-                let error = response_error(error);
-                self.complete(done, work.replies.into_iter().map(|(ticket, _)| (ticket, Err(error))));
-                self.settle(work.pending, AppendOutcome::Refused(error), now, rng, log, done);
+                let replies = work.replies.into_iter();
+                self.complete(done, replies.map(|(ticket, reply)| (ticket, Err(S::append_error(&reply, error)))));
+                self.settle(work.pending, AppendOutcome::Refused(response_error(error)), now, rng, log, done);
             }
         }
         appended

@@ -110,6 +110,11 @@ pub trait Shard {
     /// [`Runtime::confirm`]: super::Runtime::confirm
     fn is_final(answer: &Result<Self::Response, ErrorCode>) -> bool;
 
+    /// Returns the error that a client receives instead of `answer` if the log refuses its records with `append`.
+    fn append_error(_answer: &Result<Self::Response, ErrorCode>, append: ErrorCode) -> ErrorCode {
+        response_error(append)
+    }
+
     /// Returns a key that a request shares with its retries, to detect delayed duplicates by their connection. A
     /// request without a key is not checked.
     fn retry_key(_request: &Self::Request) -> Option<RetryKey> {

@@ -42,7 +42,9 @@ use super::share::ShareGroup;
 use super::streams::StreamsGroup;
 use super::topics::GroupTopics;
 use super::turn::{GroupPending, GroupTimer, GroupTurn};
-use crate::coordinator::{AppendOutcome, EncodedRecord, InTransaction, Origin, RetryKey, Shard, SkipReason, Ticket};
+use crate::coordinator::{
+    AppendOutcome, EncodedRecord, InTransaction, Origin, RetryKey, Shard, SkipReason, Ticket, response_error,
+};
 
 /// The groups and offsets of one partition of `__consumer_offsets`.
 ///
@@ -272,6 +274,15 @@ impl Shard for GroupShard {
 
     fn is_final(response: &Result<GroupResponse, ErrorCode>) -> bool {
         is_final(response)
+    }
+
+    fn append_error(response: &Result<GroupResponse, ErrorCode>, append: ErrorCode) -> ErrorCode {
+        let is_too_large = matches!(append, ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge);
+        if is_too_large && matches!(response, Ok(GroupResponse::Commit(_))) {
+            ErrorCode::InvalidCommitOffsetSize
+        } else {
+            response_error(append)
+        }
     }
 
     /// Returns the key by which delayed duplicates of offset commits are detected. An OffsetCommit without a member ID

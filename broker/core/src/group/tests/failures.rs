@@ -66,3 +66,14 @@ fn a_group_that_is_too_large_after_a_load_rebalances() {
     let other = Bench::over(smaller, bench.log.batches.clone(), bench.now);
     assert_eq!(other.group().state(), ClassicState::PreparingRebalance);
 }
+
+/// KAFKA-21583.
+#[test]
+fn a_commit_that_exceeds_the_batch_size_gets_the_error_for_commits() {
+    let mut bench = Bench::new(config());
+    let ids = bench.stable(1);
+    bench.log.bytes_max = Some(10);
+    assert_eq!(bench.commit(&ids[0], 1, 7), Err(ErrorCode::InvalidCommitOffsetSize));
+    bench.log.refuse = Some(ErrorCode::NotEnoughReplicas);
+    assert_eq!(bench.commit(&ids[0], 1, 7), Err(ErrorCode::CoordinatorNotAvailable));
+}
