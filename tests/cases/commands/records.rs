@@ -63,6 +63,7 @@ stories! {
     finding::a_key_is_found_in_a_topic_that_has_grown,
     finding::only_committed_transactions_are_read,
     finding::every_form_of_a_time_means_that_time,
+    finding::a_wrong_clock_hides_no_record,
     finding::filters_and_tails_find_records,
     finding::mistakes_name_the_flag_to_use,
     following::added_partitions_are_read_and_written,

@@ -1,6 +1,7 @@
 //! The console's messages pages. librdkafka writes the records that the pages read, and reads those that they write.
 
 pub mod registry;
+mod scanning;
 mod schemas;
 mod searching;
 mod serializers;
@@ -31,9 +32,11 @@ fn records_are_searched_exported_and_followed() {
         searching::write_orders(cluster)?;
         searching::pages_start_anywhere_and_lose_nothing(&console)?;
         searching::filters_and_queries_select_what_their_commands_select(&console)?;
+        searching::a_link_keeps_its_time_zone(&console)?;
         searching::mistakes_are_explained(&console)?;
         searching::exports_are_complete(cluster, &console)?;
         searching::only_committed_records_are_read(cluster, &console)?;
+        searching::an_export_waits_for_hidden_records_or_fails(cluster, &console)?;
         searching::a_tail_follows_and_ends_with_its_reader(cluster, &console)?;
         searching::a_search_ends_at_its_budget_and_continues(cluster)?;
         searching::links_do_not_lead_into_a_new_topic(cluster, &console)
@@ -50,6 +53,7 @@ fn records_are_decoded_written_and_sent_again() {
         writing::keys_follow_the_producers(cluster, &console)?;
         writing::headers_of_spring_are_readable(cluster, &console)?;
         schemas::a_registry_decodes_and_encodes(cluster, &console)?;
+        schemas::a_failing_registry_hides_nothing_silently(cluster)?;
         schemas::files_decode_in_a_read_only_console(cluster)
     });
 }

@@ -107,6 +107,23 @@ proptest! {
     }
 
     #[test]
+    fn a_time_range_is_sorted_by_offset_as_in_a_plain_scan(
+        logs in logs(), order in orders(), start in 0..1000_i64, length in 0..1000_i64,
+    ) {
+        let mut search = search((0..).zip(logs.iter().map(|log| 0..log.len() as i64)).collect(), order, 1000, 0);
+        search.matcher.times = start..start + length;
+        search.merges_by_offset = true;
+        let mut rows = page(&mut search, &Vec::from_iter(logs.iter().map(batches)), usize::MAX);
+        let direction = if order == SearchOrder::NewestFirst { -1 } else { 1 };
+        prop_assert!(rows.is_sorted_by_key(|row| direction * row[1]));
+
+        rows.sort_unstable();
+        let mut expected = matches(&logs);
+        expected.retain(|row| search.matcher.times.contains(&row[2]));
+        prop_assert_eq!(rows, expected);
+    }
+
+    #[test]
     fn partitions_are_merged_by_time(mut logs in logs(), order in orders(), limit in 1..40_usize) {
         logs.iter_mut().for_each(|log| log.sort_by_key(|record| record.0));
         let rows = all_pages(&logs, order, limit, usize::MAX, 0);

@@ -1,7 +1,7 @@
 //! `odradek consume` selects records by transaction, time and content.
 
 use anyhow::ensure;
-use odradek_tests::{real, wait_for};
+use odradek_tests::real;
 use rdkafka::producer::{BaseProducer, Producer};
 
 use super::operator::{LIMIT, Operator};
@@ -40,8 +40,34 @@ pub fn only_committed_transactions_are_read(operator: &Operator) -> anyhow::Resu
     }
     operator.mentions("odradek consume ledger -e", 0, "an open transaction hides the newest records of ledger-0")?;
     operator.mentions("odradek topic copy ledger ledger-copy", 0, "copied 3 records")?;
+
+    // Now the transaction also hides a committed record.
+    operator.ok("echo late | odradek produce ledger")?;
+    for command in ["consume ledger -e", "consume ledger --grep late", "topic copy ledger ledger-cut"] {
+        operator.mentions(&format!("odradek {command} --timeout 2"), 1, "hides other records of ledger-0")?;
+    }
+    operator.prints("odradek consume ledger --until 1", "a")?;
+    let mut waiting = operator.start("odradek consume ledger -e --timeout 60")?;
+    waiting.shows("plain\nb\n")?;
+    operator.ok("echo later | odradek produce ledger")?;
     producer.commit_transaction(LIMIT)?;
-    wait_for("the marker", LIMIT, || operator.prints("odradek consume ledger -e", "a plain b open").map(Some))
+    ensure!(waiting.ends_with(0)?.ends_with("b\nopen\nlate\n"), "{}", waiting.output());
+    Ok(())
+}
+
+pub fn a_wrong_clock_hides_no_record(operator: &Operator) -> anyhow::Result<()> {
+    operator.create("skewed", 1)?;
+    operator.ok(
+        r#"printf '{"value": "%s", "timestamp": "2024-12-18T14:%s:00Z"}\n' a 01 fast 31 b 02 slow 00 c 03 |
+        odradek produce skewed --format json"#,
+    )?;
+    let range = "--from 2024-12-18T14:01Z --until 2024-12-18T14:10Z";
+    operator.prints(&format!("odradek consume skewed {range}"), "a b c")?;
+    operator.prints(&format!("odradek consume skewed {range} --tail 2"), "b c")?;
+    operator.mentions(&format!("odradek topic copy skewed unskewed {range}"), 0, "copied 3 records")?;
+    // A member commits its position, so it must not pass a record.
+    operator.prints(&format!("odradek consume skewed {range} --group timely 2>/dev/null"), "a")?;
+    operator.prints("odradek consume skewed --group timely --peek", "fast b slow c")
 }
 
 pub fn every_form_of_a_time_means_that_time(operator: &Operator) -> anyhow::Result<()> {
@@ -100,11 +126,11 @@ pub fn filters_and_tails_find_records(operator: &Operator) -> anyhow::Result<()>
     operator.prints("odradek consume orders --header trace --tail 1000 --count", "300")?;
     operator.mentions("odradek consume orders --grep Bonn --count -o json", 0, r#""records":297"#)?;
     operator.prints(r"odradek consume orders -e --partition 0,1 --format '%p\n' | sort -u", "0 1")?;
-    // A key in every partition shows that only one is read.
+    // Producers with different partitioners put a key into different partitions.
     operator.ok(r"for p in 0 1 2 3; do printf 'a\tb' | odradek produce orders -k spread -p $p; done")?;
-    operator.prints("odradek consume orders --key spread -o tsv | cut -f4,5", "spread\ta\\tb")?;
-    operator.prints("odradek consume orders --key spread --all-partitions --count", "4")?;
-    operator.mentions("odradek consume orders --key nobody", 0, "--all-partitions")
+    operator.prints("odradek consume orders --key spread -p 2 -o tsv | cut -f4,5", "spread\ta\\tb")?;
+    operator.prints("odradek consume orders --key spread --count", "4")?;
+    operator.prints("odradek consume orders --key spread --all-partitions --count", "4")
 }
 
 pub fn a_key_is_found_in_a_topic_that_has_grown(operator: &Operator) -> anyhow::Result<()> {
@@ -112,8 +138,7 @@ pub fn a_key_is_found_in_a_topic_that_has_grown(operator: &Operator) -> anyhow::
     operator.ok("echo before | odradek produce grown -k carol")?;
     super::following::grow(operator, "grown", 3)?;
     operator.mentions("echo after | odradek produce grown -k carol", 0, "partition 2")?;
-    operator.prints("odradek consume grown --key carol 2>/dev/null | sort", "after before")?;
-    operator.mentions("odradek consume grown --key carol", 0, "reading all 3 partitions")
+    operator.prints("odradek consume grown --key carol | sort", "after before")
 }
 
 pub fn mistakes_name_the_flag_to_use(operator: &Operator) -> anyhow::Result<()> {

@@ -23,8 +23,8 @@ pub struct MockRegistry {
 }
 
 impl MockRegistry {
-    /// Serves each JSON at its path, which may have a query, to a client that logs in. One with an `error_code` has the status 404. A path
-    /// outside the registry gets the page of a proxy.
+    /// Serves each JSON at its path, which may have a query, to a client that logs in. One with an `error_code` has the status 404,
+    /// or 500 if that is the code. A path outside the registry gets the page of a proxy.
     pub fn start(responses: impl IntoIterator<Item = (impl Into<String>, Value)>) -> Result<Self> {
         let responses: Vec<(String, Value)> = responses.into_iter().map(|(path, json)| (path.into(), json)).collect();
         let listener = TcpListener::bind("127.0.0.1:0")?;
@@ -53,6 +53,7 @@ impl MockRegistry {
                 let (status, body) =
                     match [target, path].iter().find_map(|it| responses.iter().find(|(known, _)| known == it)) {
                         _ if !head.iter().any(|line| line.eq_ignore_ascii_case(AUTHORIZATION)) => (401, String::new()),
+                        Some((_, json)) if json["error_code"] == 500 => (500, json.to_string()),
                         Some((_, json)) => (if json.get("error_code").is_some() { 404 } else { 200 }, json.to_string()),
                         None if !path.starts_with("/registry/") => (404, "<h1>Not Found</h1>".to_owned()),
                         None => (404, r#"{"error_code":40403}"#.to_owned()),

@@ -53,7 +53,7 @@ pub fn a_registry_decodes_and_encodes(cluster: &Cluster, plain: &Console) -> Res
     write(cluster, "mixed", 0, &records)?;
     let found =
         search(&console, "mixed", &[("from", "oldest"), ("q", "value->'$.to.city' = 'Ulm' and value->'$.id' = 21")])?;
-    assert_eq!(keys(found.expect("2 values were not decoded")?), ["avro", "protobuf", "json", "pack"]);
+    assert_eq!(keys(found.expect("2 records were not decoded")?), ["avro", "protobuf", "json", "pack"]);
     ensure!(found.rows().iter().all(|row| row[4].starts_with(JSON)), "{found}");
     search(&console, "mixed", &[])?.expect("Schema 9 is unavailable")?.expect("cannot be read as Avro")?;
     let record = console.follow(&found, "Open")?;
@@ -70,6 +70,37 @@ pub fn a_registry_decodes_and_encodes(cluster: &Cluster, plain: &Console) -> Res
     ensure!(
         !page.expect("rejects the credentials")?.body.contains("secret") && !anonymous.log_text().contains("secret")
     );
+    Ok(())
+}
+
+pub fn a_failing_registry_hides_nothing_silently(cluster: &Cluster) -> Result<()> {
+    let registry = MockRegistry::start([("/registry/schemas/ids/1", json!({"error_code": 500, "message": "broken"}))])?;
+    let console = Console::start(cluster, &["--schema-registry", &registry.url()])?;
+    // The second key has eight bytes, as an integer has.
+    for (topic, key) in [("by-name", "Grace"), ("by-id", "u1")] {
+        create(cluster, topic, 1)?;
+        let stored = framed(1, &[&[2 * key.len() as u8], key.as_bytes()]);
+        write(cluster, topic, 0, &[TestRecord::new(stored, "plain")])?;
+        let page = search(&console, topic, &[("key", key)])?;
+        ensure!(page.expect("Schema 1 is unavailable")?.headline().contains("is incomplete"), "{page}");
+        ensure!(console.follow(&page, "JSON Lines")?.expect("would be incomplete")?.status == 500);
+        let consume = format!("odradek consume {topic} --key {key} --schema-registry {}", registry.url());
+        let printed = console.run(&format!("{consume} -b {} 2>&1 || echo failed", cluster.bootstrap()))?;
+        ensure!(printed.contains("broken") && printed.contains("failed"), "{printed}");
+    }
+
+    create(cluster, "unread", 1)?;
+    write(cluster, "unread", 0, &[TestRecord::new("k", framed(1, &[AVRO]))])?;
+    let export = |query: &str, format: &str, values: &str| {
+        console.get(&url("/messages/export", &[("q", query), ("as", format), ("values", values)]))
+    };
+    for query in ["select value->'id' from unread", "select * from unread", "select key from unread where value->'id' = 21"] {
+        ensure!(export(query, "csv", "auto")?.expect("Schema 1 is unavailable")?.status == 500, "{query}");
+    }
+    // These need no schema.
+    assert_eq!(export("select key from unread", "jsonl", "auto")?.body, "{\"key\":\"k\"}\n");
+    assert_eq!(export("select * from unread", "jsonl", "auto")?.status, 200);
+    assert_eq!(export("select * from unread", "csv", "bytes")?.status, 200);
     Ok(())
 }
 

@@ -93,6 +93,21 @@ pub fn filters_and_queries_select_what_their_commands_select(console: &Console) 
     Ok(())
 }
 
+pub fn a_link_keeps_its_time_zone(console: &Console) -> Result<()> {
+    // The visitor's own zone is UTC, and Berlin is an hour ahead.
+    let query = "where timestamp >= '2026-01-31 01:00' and timestamp < '2026-01-31 01:04'";
+    let form = [("from", "time"), ("at", "2026-01-31 01:00"), ("until", "2026-01-31 01:04")];
+    for fields in [&form[..], &[("q", query), ("from", "oldest")]] {
+        let page = search(console, "orders", &[fields, &[("zone", "Europe/Berlin"), ("rows", "3")]].concat())?;
+        let next = console.get(&format!("{}&wait=1", page.link("Newer records")?))?;
+        assert_eq!([keys(&page), keys(&next)].concat(), named(60..64));
+        ensure!(console.submit(&page, "Search", &[])?.path.contains("Berlin"));
+    }
+    let own = console.submit(&console.get("/messages")?, "Search", &[("topic", "orders"), ("until", "-1h")])?;
+    ensure!(own.path.contains("zone=UTC"), "{}", own.path);
+    Ok(())
+}
+
 pub fn mistakes_are_explained(console: &Console) -> Result<()> {
     for (name, value, status, words) in [
         ("q", "select city from orders", 400, "value->'$.city'"),
@@ -101,6 +116,7 @@ pub fn mistakes_are_explained(console: &Console) -> Result<()> {
         ("partition", "3", 400, "0 to 2"),
         ("field", "total", 400, "total>=50"),
         ("until", "soon", 400, "2026-01-31"),
+        ("zone", "Mars", 400, "Europe/Berlin"),
         ("rest", "damaged", 400, "rest"),
         ("key", &"k".repeat(5000), 400, "at most"),
     ] {
@@ -148,9 +164,33 @@ pub fn only_committed_records_are_read(cluster: &Cluster, console: &Console) -> 
     }
     let page = search(console, "payments", &[])?;
     assert_eq!(keys(page.expect("An open transaction hides")?), ["committed"]);
+    // The open transaction hides only its own record.
+    assert_eq!(console.follow(&page, "JSON Lines")?.body.lines().count(), 1);
     let all = console.get(&format!("{}&wait=1", page.link("Show them")?))?;
     assert_eq!(keys(&all), ["open", "committed", "aborted"]);
     Ok(producer.abort_transaction(WAIT_MAX)?)
+}
+
+pub fn an_export_waits_for_hidden_records_or_fails(cluster: &Cluster, console: &Console) -> Result<()> {
+    create(cluster, "hidden", 1)?;
+    let producer = producer(cluster, &[("transactional.id", "hider"), ("transaction.timeout.ms", "600000")])?;
+    producer.init_transactions(WAIT_MAX)?;
+    write(cluster, "hidden", 0, &[TestRecord::new("before", "")])?;
+    producer.begin_transaction()?;
+    TestRecord::new("open", "").send(&producer, "hidden", 0, None)?;
+    producer.flush(WAIT_MAX)?;
+    write(cluster, "hidden", 0, &[TestRecord::new("after", "")])?;
+
+    let page = search(console, "hidden", &[("key", "after")])?;
+    ensure!(page.headline().contains("is incomplete"), "{page}");
+    let export = url("/messages/export", &[("topic", "hidden"), ("as", "jsonl")]);
+    ensure!(console.get(&export)?.expect("An open transaction hides other records")?.status == 500);
+    assert_eq!(console.get(&format!("{export}&q=where+offset+%3C+1"))?.body.lines().count(), 1);
+
+    // The markers are written after the answer, so the export may have to wait for them.
+    producer.commit_transaction(WAIT_MAX)?;
+    assert_eq!(console.get(&export)?.body.lines().count(), 3);
+    Ok(())
 }
 
 /// The address from which the page's script continues.
@@ -204,7 +244,9 @@ pub fn a_search_ends_at_its_budget_and_continues(cluster: &Cluster) -> Result<()
         found.sort_by_key(|key| key[1..].parse::<i64>().ok());
         assert_eq!((found, page.headline().as_str()), (named((0..ORDERS).step_by(10)), "12 records of orders match"));
     }
-    ensure!(console.get(&url("/messages/export", &[("topic", "orders")])).is_err(), "a cut export looks complete");
+    // A slow machine has begun the download, and can only abort it.
+    let export = console.get(&url("/messages/export", &[("topic", "orders")]));
+    ensure!(!export.is_ok_and(|page| page.status == 200), "a cut export looks complete");
     Ok(())
 }
 
