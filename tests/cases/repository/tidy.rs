@@ -61,7 +61,17 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-formats",
             ],
         ),
-        ("odradek-search", &["odradek-common", "odradek-records", "odradek-filter", "odradek-schemas"]),
+        (
+            "odradek-search",
+            &[
+                "odradek-common",
+                "odradek-records",
+                "odradek-client",
+                "odradek-filter",
+                "odradek-schemas",
+                "odradek-terminal",
+            ],
+        ),
         (
             "odradek-console",
             &[

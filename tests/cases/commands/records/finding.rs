@@ -57,10 +57,8 @@ pub fn only_committed_transactions_are_read(operator: &Operator) -> anyhow::Resu
 
 pub fn a_wrong_clock_hides_no_record(operator: &Operator) -> anyhow::Result<()> {
     operator.create("skewed", 1)?;
-    operator.ok(
-        r#"printf '{"value": "%s", "timestamp": "2024-12-18T14:%s:00Z"}\n' a 01 fast 31 b 02 slow 00 c 03 |
-        odradek produce skewed --format json"#,
-    )?;
+    operator.ok(r#"printf '{"value": "%s", "timestamp": "2024-12-18T14:%s:00Z"}\n' a 01 fast 31 b 02 slow 00 c 03 |
+        odradek produce skewed --format json"#)?;
     let range = "--from 2024-12-18T14:01Z --until 2024-12-18T14:10Z";
     operator.prints(&format!("odradek consume skewed {range}"), "a b c")?;
     operator.prints(&format!("odradek consume skewed {range} --tail 2"), "b c")?;

@@ -89,7 +89,8 @@ fn select<'a>(orders: &'a [Order], rng: &mut SplitMix64) -> Selection<'a> {
     let list = Vec::from_iter(ids.iter().map(u64::to_string)).join(",");
 
     let form = vec![("topic", TOPIC.to_owned())];
-    let mut selection = Selection { flags: vec![], form, sql: vec!["true".to_owned()], orders: orders.iter().collect() };
+    let mut selection =
+        Selection { flags: vec![], form, sql: vec!["true".to_owned()], orders: orders.iter().collect() };
     let mut maybe = |flag: String, field: (&'static str, String), sql: String, holds: &dyn Fn(&Order) -> bool| {
         if rng.below(2) == 0 {
             selection.flags.push(flag);
@@ -104,7 +105,9 @@ fn select<'a>(orders: &'a [Order], rng: &mut SplitMix64) -> Selection<'a> {
     let is_early = |order: &Order| order.timestamp < until;
     maybe(format!("--until @{until}"), ("until", until.to_string()), format!("timestamp < {until}"), &is_early);
     maybe(format!("--key {key}"), ("key", key.clone()), format!("key = '{key}'"), &|order| order.key == key);
-    maybe(format!("--grep {city}"), ("q", city.to_owned()), format!("value like '%{city}%'"), &|order| order.city == city);
+    maybe(format!("--grep {city}"), ("q", city.to_owned()), format!("value like '%{city}%'"), &|order| {
+        order.city == city
+    });
     let condition = format!("id in ({list})");
     let is_listed = |order: &Order| ids.contains(&order.id);
     maybe(format!("--where '{condition}'"), ("field", condition), format!("value->'id' in ({list})"), &is_listed);
@@ -114,7 +117,8 @@ fn select<'a>(orders: &'a [Order], rng: &mut SplitMix64) -> Selection<'a> {
 fn compare_command(cluster: &Cluster, console: &Console, selection: &Selection<'_>) -> Result<()> {
     let consume = |more: &str| {
         let flags = selection.flags.join(" ");
-        let command = format!(r"odradek consume {TOPIC} -b {} {flags} {more} --format '%{{.id}}\n'", cluster.bootstrap());
+        let command =
+            format!(r"odradek consume {TOPIC} -b {} {flags} {more} --format '%{{.id}}\n'", cluster.bootstrap());
         anyhow::Ok(console.run(&command)?.lines().map(str::parse).collect::<Result<Vec<u64>, _>>()?)
     };
     assert_eq!(sorted(consume("-e")?), selection.ids(), "{:?}", selection.flags);

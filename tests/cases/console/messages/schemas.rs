@@ -94,7 +94,9 @@ pub fn a_failing_registry_hides_nothing_silently(cluster: &Cluster) -> Result<()
     let export = |query: &str, format: &str, values: &str| {
         console.get(&url("/messages/export", &[("q", query), ("as", format), ("values", values)]))
     };
-    for query in ["select value->'id' from unread", "select * from unread", "select key from unread where value->'id' = 21"] {
+    for query in
+        ["select value->'id' from unread", "select * from unread", "select key from unread where value->'id' = 21"]
+    {
         ensure!(export(query, "csv", "auto")?.expect("Schema 1 is unavailable")?.status == 500, "{query}");
     }
     // These need no schema.
