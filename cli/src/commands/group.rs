@@ -78,6 +78,23 @@ async fn list_groups(admin: &mut ClusterAdmin, request: ListGroupsRequest) -> Re
     admin.call("groups", request).await
 }
 
+struct SelectedGroups {
+    names: Vec<String>,
+    /// Why groups may be missing from `names`.
+    failures: Vec<ClientError>,
+}
+
+impl SelectedGroups {
+    async fn read(admin: &mut ClusterAdmin, groups: GroupSelection) -> Result<Self, ClientError> {
+        if !groups.all_groups {
+            return Ok(Self { names: selection::group_names(admin, &groups.groups).await?, failures: Vec::new() });
+        }
+        let answer = list_groups(admin, ListGroupsRequest::default()).await?;
+        let failures = Vec::from_iter(check_complete("some groups are missing", &answer.failures).err());
+        Ok(Self { names: answer.groups.into_iter().map(|group| group.group).collect(), failures })
+    }
+}
+
 /// Runs `work` for each selected group. Its `bool` argument is true for all but the first group, so that their outputs
 /// can be separated.
 ///
@@ -88,15 +105,7 @@ async fn for_each_group(
     groups: GroupSelection,
     mut work: impl AsyncFnMut(&mut ClusterAdmin, &str, bool) -> Result<(), ClientError>,
 ) -> Result<(), ClientError> {
-    let mut failures = Vec::new();
-    let names = if groups.all_groups {
-        let answer = list_groups(admin, ListGroupsRequest::default()).await?;
-        failures.extend(check_complete("some groups are missing", &answer.failures).err());
-        answer.groups.into_iter().map(|group| group.group).collect()
-    } else {
-        selection::group_names(admin, &groups.groups).await?
-    };
-
+    let SelectedGroups { names, mut failures } = SelectedGroups::read(admin, groups).await?;
     for (position, group) in names.iter().enumerate() {
         match work(admin, group, position > 0).await {
             Err(error) if error.is_broken_pipe() => return Err(error),
@@ -199,16 +208,30 @@ async fn ask(admin: &mut ClusterAdmin, group: &str, history: bool) -> Result<Des
 
 async fn describe(context: &Context, command: GroupDescribeArgs) -> Result<(), ClientError> {
     let GroupDescribeArgs { groups, history, topology } = command;
-    let one = async |admin: &mut ClusterAdmin, group: &str, follows| {
-        if history {
-            print_history(context, admin, group, follows).await
-        } else if topology {
-            topology::print(context, admin, group, follows).await
-        } else {
-            describe_one(context, admin, group, follows).await
-        }
+    let admin = &mut context.admin()?;
+    if history || topology {
+        let one = async |admin: &mut ClusterAdmin, group: &str, follows| {
+            if history {
+                print_history(context, admin, group, follows).await
+            } else {
+                topology::print(context, admin, group, follows).await
+            }
+        };
+        return for_each_group(admin, groups, one).await;
+    }
+
+    let SelectedGroups { names, mut failures } = SelectedGroups::read(admin, groups).await?;
+    let answers = match names.as_slice() {
+        [group] => vec![ask(admin, group, false).await],
+        names => groups::describe_each(admin, names).await?,
     };
-    for_each_group(&mut context.admin()?, groups, one).await
+    for (position, answer) in answers.into_iter().enumerate() {
+        match answer.and_then(|answer| print_description(context, answer, position > 0)) {
+            Err(error) if error.is_broken_pipe() => return Err(error),
+            outcome => failures.extend(outcome.err()),
+        }
+    }
+    output::fail_with_all(failures)
 }
 
 async fn print_history(
@@ -230,13 +253,7 @@ async fn print_history(
     })
 }
 
-async fn describe_one(
-    context: &Context,
-    admin: &mut ClusterAdmin,
-    group: &str,
-    follows: bool,
-) -> Result<(), ClientError> {
-    let answer = ask(admin, group, false).await?;
+fn print_description(context: &Context, answer: DescribeGroupResponse, follows: bool) -> Result<(), ClientError> {
     let members: HashMap<&str, &GroupMember> =
         answer.members.iter().map(|member| (member.member_id.as_str(), member)).collect();
     let partitions: Vec<GroupPartitionEntry> = answer
@@ -262,7 +279,7 @@ async fn describe_one(
     };
 
     output::print(context.output, &described, |described| description(described, context.output).apart(follows))?;
-    check_complete(&format!("group {group}: log ends are missing"), &answer.failures)
+    check_complete(&format!("group {}: log ends are missing", described.group), &answer.failures)
 }
 
 fn partition(offset: &GroupOffset, member: Option<&GroupMember>, is_share: bool) -> GroupPartitionEntry {

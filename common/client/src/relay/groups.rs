@@ -23,7 +23,7 @@ use odradek_wire::{
 };
 use prost::Message as _;
 
-use crate::relay::client::{Peer, Relay, SilentBroker, each};
+use crate::relay::client::{Peer, Relay, SilentBroker};
 use crate::relay::coordinators::{CoordinatorKey, CoordinatorResponse, first_code, is_passing};
 use crate::relay::leaders::LeaderAnswers;
 use crate::relay::records::{OffsetQuery, PartitionOffset};
@@ -74,18 +74,23 @@ pub async fn list_groups(
 
 // ---------------------------------------------------------------- describe
 
-/// Describes several groups, with limited concurrency.
+/// Describes several groups as [`describe_group`] does, with a few requests to each broker.
 pub async fn describe_groups(relay: &Relay, groups: Vec<String>) -> proto::DescribeGroupsResponse {
-    let request = |group| proto::DescribeGroupRequest { group: Some(group), ..Default::default() };
-    let results = each(groups.clone(), |group| describe_group(relay, request(group))).await;
+    let listing = |group: &String| proto::GroupListing { group: group.clone(), coordinator: -1, ..Default::default() };
+    let listings = BTreeSet::from_iter(&groups).into_iter().map(listing).collect();
+    let results = survey::describe_all(relay, listings).await;
+
     let mut response = proto::DescribeGroupsResponse::default();
-    for (group, result) in groups.into_iter().zip(results) {
+    for group in groups {
+        let result = results.get(&group).cloned().unwrap_or_else(|| Err(omitted(&group)));
         let (error, message) = outcome(&result);
         match result {
             Ok(described) => response.groups.push(described),
             Err(_) => response.failed.push(proto::GroupOutcome { group, error, message }),
         }
     }
+    survey::add_time_lags(relay, &mut response.groups).await;
+    survey::add_uncommitted(relay, &mut response.groups).await;
     response
 }
 
@@ -108,8 +113,8 @@ pub async fn describe_group(
     let mut response = coordinated.with_ends(&ends, relay.now_ms());
 
     share::ask_leaders(relay, vec![&mut response]).await;
-    survey::add_uncommitted(relay, &mut response).await;
-    Ok(proto::DescribeGroupResponse { failures: ends.silent.into_iter().map(Into::into).collect(), ..response })
+    survey::add_uncommitted(relay, std::slice::from_mut(&mut response)).await;
+    Ok(response)
 }
 
 /// A committed offset, or the start offset of a share group.
@@ -173,7 +178,8 @@ impl CoordinatedGroup {
                 error: outcome(&end).0,
             }
         });
-        let offsets = offsets.collect();
+        let offsets: Vec<_> = offsets.collect();
+        let silent = if offsets.iter().all(|one| one.error.is_empty()) { &[] } else { ends.silent.as_slice() };
 
         let GroupDescription { kind, state, protocol_type, protocol, members, history, topology, .. } = self.described;
         proto::DescribeGroupResponse {
@@ -185,6 +191,7 @@ impl CoordinatedGroup {
             coordinator_address: self.coordinator.address(),
             members,
             offsets,
+            failures: silent.iter().cloned().map(Into::into).collect(),
             history,
             r#type: kind,
             topology,

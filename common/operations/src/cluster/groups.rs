@@ -19,7 +19,7 @@ use odradek_wire::{FetchRequest, own};
 use serde::Serialize;
 
 use super::record_loss::PREVIEW_TIMEOUT;
-use super::{BrokerClient, ClusterAdmin, ClusterCall};
+use super::{BrokerClient, ClusterAdmin, ClusterCall, NAMES_AT_ONCE};
 use crate::Client;
 use crate::cluster::identity::at_controllers;
 use crate::insight::lag::{total_delayed, total_records};
@@ -85,14 +85,59 @@ pub async fn describe(
     request: proto::DescribeGroupRequest,
 ) -> Result<proto::DescribeGroupResponse, ClientError> {
     let mut group = groups::describe_group(relay, request).await.map_err(|error| refusal("group", &error))?;
-    let untimed = group.offsets.iter_mut().filter(|offset| offset.lag.is_some() && offset.lag_ms.is_none());
+    fetch_time_lags(relay, std::slice::from_mut(&mut group)).await;
+    Ok(group)
+}
+
+/// Describes groups with a few requests in all. Returns the outcome of each name, in order.
+///
+/// # Errors
+///
+/// Fails as a whole if the cluster cannot be reached.
+pub async fn describe_each(
+    admin: &mut ClusterAdmin,
+    names: &[String],
+) -> Result<Vec<Result<proto::DescribeGroupResponse, ClientError>>, ClientError> {
+    let mut found = BTreeMap::new();
+    for batch in names.chunks(NAMES_AT_ONCE) {
+        let parts = match admin {
+            ClusterAdmin::Controllers(controllers) => {
+                let request = proto::DescribeGroupsRequest { groups: batch.to_vec(), ..Default::default() };
+                controllers.call_stream("groups", request).await?
+            }
+            ClusterAdmin::Brokers(brokers) => {
+                vec![brokers.relayed(async |relay| describe_batch(relay, batch.to_vec()).await).await?]
+            }
+        };
+        for part in parts {
+            found.extend(part.groups.into_iter().map(|group| (group.group.clone(), Ok(group))));
+            for proto::GroupOutcome { group, error, message } in part.failed {
+                let error = ClientError::named(&error, format!("{message} ({error})")).about_group(&group);
+                found.insert(group, Err(error));
+            }
+        }
+    }
+
+    let omitted = |name| Err(ClientError::failed(format!("the cluster's response lacks group {name}")));
+    Ok(names.iter().map(|name| found.get(name).cloned().unwrap_or_else(|| omitted(name))).collect())
+}
+
+async fn describe_batch(relay: &Relay, names: Vec<String>) -> proto::DescribeGroupsResponse {
+    let mut described = groups::describe_groups(relay, names).await;
+    fetch_time_lags(relay, &mut described.groups).await;
+    described
+}
+
+/// Sets the time lags that the partition leaders have not reported, by fetching the oldest unread records.
+async fn fetch_time_lags(relay: &Relay, groups: &mut [proto::DescribeGroupResponse]) {
+    let offsets = groups.iter_mut().flat_map(|group| &mut group.offsets);
+    let untimed = offsets.filter(|offset| offset.lag.is_some() && offset.lag_ms.is_none());
     // Skip partitions with delayed records, because a record's timestamp does not say when it became due.
     let untimed = untimed.filter(|offset| offset.delayed.is_none());
     let add_age = async |offset: &mut proto::GroupOffset| {
         offset.lag_ms = oldest_unread(relay, offset).await.and_then(|timestamp| own::age_ms(timestamp, relay.now_ms()));
     };
-    stream::iter(untimed).for_each_concurrent(FETCHES_AT_ONCE, add_age).await;
-    Ok(group)
+    stream::iter(untimed.collect::<Vec<_>>()).for_each_concurrent(FETCHES_AT_ONCE, add_age).await;
 }
 
 /// Returns the timestamp of the first record at or after the committed offset, [`own::ALL_READ`] if there is none, or

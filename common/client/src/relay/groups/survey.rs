@@ -259,17 +259,39 @@ pub async fn log_starts(relay: &Relay, partitions: BTreeSet<TopicPartition>) -> 
 
 /// Sets `uncommitted` to the number of retained offsets for each assigned partition without a committed offset. Share
 /// groups, and partitions that have never had a record, are skipped.
-pub(super) async fn add_uncommitted(relay: &Relay, group: &mut DescribeGroupResponse) {
-    let is_consumer_group = group.r#type != SHARE;
-    let open = group.offsets.iter_mut().filter(|one| one.committed.is_none() && one.log_end > Some(0));
-    let open = open.filter(|_| is_consumer_group).map(|one| (TopicPartition::new(&one.topic, one.partition), one));
-    let open = BTreeMap::from_iter(open);
+pub(super) async fn add_uncommitted(relay: &Relay, groups: &mut [DescribeGroupResponse]) {
+    let offsets = groups.iter_mut().filter(|group| group.r#type != SHARE).flat_map(|group| &mut group.offsets);
+    let open = offsets.filter(|one| one.committed.is_none() && one.log_end > Some(0));
+    let open: Vec<_> = open.map(|one| (TopicPartition::new(&one.topic, one.partition), one)).collect();
     if open.is_empty() {
         return;
     }
-    let starts = log_starts(relay, open.keys().cloned().collect()).await;
+    let partitions = open.iter().map(|(at, _)| at.clone()).collect();
+    let starts = log_starts(relay, partitions).await;
     for (at, one) in open {
         one.uncommitted = one.log_end.zip(starts.get(&at)).map(|(end, start)| (end - start.offset).max(0));
+    }
+}
+
+/// Sets the time lags that [`describe_all`] leaves out, where the leaders report them.
+pub(super) async fn add_time_lags(relay: &Relay, groups: &mut [DescribeGroupResponse]) {
+    let mut unread = Vec::new();
+    for one in groups.iter_mut().flat_map(|group| &mut group.offsets) {
+        // The timestamp of a delayed record does not say when it became due.
+        if one.lag_ms.is_some() || one.delayed.is_some() {
+            continue;
+        }
+        match one.lag.zip(one.committed) {
+            Some((0, _)) => one.lag_ms = Some(0),
+            Some((_, offset)) => unread.push(((TopicPartition::new(&one.topic, one.partition), offset), one)),
+            None => {}
+        }
+    }
+
+    let asked: BTreeSet<_> = unread.iter().map(|(position, _)| position.clone()).collect();
+    let found = oldest_unread(relay, asked.into_iter().collect(), Isolation::ReadUncommitted).await;
+    for (position, one) in unread {
+        one.lag_ms = found.get(&position).and_then(|timestamp| own::age_ms(*timestamp, relay.now_ms()));
     }
 }
 
