@@ -1,16 +1,23 @@
 //! `odradek topic alter` adds partitions to a topic, or changes its replication factor.
 
-use odradek_client::error::ClientError;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use odradek_client::error::{ClientError, ErrorKind};
 use odradek_operations::cluster::ClusterAdmin;
 use odradek_operations::cluster::partitions::moves;
 use odradek_operations::cluster::selection;
-use odradek_operations::cluster::topics::changes::{add_partitions, count_partitions};
+use odradek_operations::cluster::topics::changes::add_partitions_to_each;
+use odradek_operations::cluster::topics::descriptions::describe_each;
 use odradek_proto::admin::{CreatePartitionsRequest, PlannedMove, ReplicaAssignment};
 use odradek_terminal::output::{self, Page, counted};
 use serde::Serialize;
 
 use crate::args::TopicAlterArgs;
 use crate::commands::{Context, denials};
+
+/// Each topic's partition count before the change, or why the topic has failed.
+type PartitionCounts = BTreeMap<String, Result<i32, ClientError>>;
 
 #[derive(Serialize)]
 struct TopicChangeReport<'a> {
@@ -23,82 +30,106 @@ struct TopicChangeReport<'a> {
     partitions_reassigned: usize,
 }
 
+/// Each step is one request for all topics. A topic that fails a step takes no part in the later ones.
 pub async fn alter(context: &Context, command: TopicAlterArgs) -> Result<(), ClientError> {
-    let mut admin = context.admin()?;
+    let TopicAlterArgs { partitions, replication_factor, validate_only, .. } = command;
+    let admin = &mut context.admin()?;
+    let names = selection::topic_names(admin, vec![command.topic.clone()]).await?;
+    let counts = describe_each(admin, &names).await?.into_iter().map(|found| Ok(found?.partitions.len() as i32));
+    let mut topics: PartitionCounts = names.into_iter().zip(counts).collect();
+
+    // Plan the new replication factor first, so that an impossible one is rejected before partitions are added, which
+    // cannot be undone.
+    let mut planned = plan(admin, &mut topics, replication_factor).await?;
+    if let Some(partitions) = partitions {
+        let lists = command.assignment.as_ref().map_or(&[][..], |lists| &lists.0);
+        let requests = remaining(&topics).map(|(topic, before)| growth(topic, before..partitions, lists)).collect();
+        let errors = add_partitions_to_each(admin, requests, validate_only).await?;
+        topics.extend(errors.into_iter().map(|(topic, error)| (topic, Err(error))));
+        planned = plan(admin, &mut topics, replication_factor).await?;
+    }
+    if !validate_only {
+        start(context, &mut topics, &planned).await?;
+    }
+
     let mut failures = Vec::new();
-    for topic in selection::topic_names(&mut admin, vec![command.topic.clone()]).await? {
-        match alter_one(context, &mut admin, &topic, &command).await {
-            Ok(report) => output::print_verdict(context.output, &report, page)?,
-            Err(error) if topic == command.topic || error.kind == odradek_client::error::ErrorKind::Unreachable => {
-                return Err(error);
+    for (topic, outcome) in topics {
+        match outcome {
+            Ok(partitions_before) => {
+                let partitions_reassigned = planned.iter().filter(|one| one.topic == topic).count();
+                let report = TopicChangeReport {
+                    topic: &topic,
+                    partitions: partitions.unwrap_or(partitions_before),
+                    partitions_before,
+                    altered: !validate_only && (partitions.is_some() || partitions_reassigned > 0),
+                    replication_factor,
+                    partitions_reassigned,
+                };
+                output::print_verdict(context.output, &report, page)?;
             }
+            Err(error) if topic == command.topic => return Err(error),
             Err(error) => failures.push(error.reworded(|error| format!("{topic}: {error}"))),
         }
     }
     output::fail_with_all(failures)
 }
 
-async fn alter_one<'a>(
-    context: &Context,
+/// Returns the topics that have not failed, with their partition counts.
+fn remaining(topics: &PartitionCounts) -> impl Iterator<Item = (&String, i32)> {
+    topics.iter().filter_map(|(topic, count)| Some((topic, *count.as_ref().ok()?)))
+}
+
+fn growth(topic: &str, added: Range<i32>, lists: &[Vec<i32>]) -> CreatePartitionsRequest {
+    let assignments = (added.start..)
+        .zip(lists)
+        .map(|(index, brokers)| ReplicaAssignment { partition: Some(index), brokers: brokers.clone() });
+    CreatePartitionsRequest {
+        name: topic.to_owned(),
+        partitions: added.end,
+        assignments: assignments.collect(),
+        ..Default::default()
+    }
+}
+
+async fn plan(
     admin: &mut ClusterAdmin,
-    topic: &'a str,
-    command: &TopicAlterArgs,
-) -> Result<TopicChangeReport<'a>, ClientError> {
-    let TopicAlterArgs { partitions, replication_factor, validate_only, .. } = *command;
-    let partitions_before = count_partitions(admin, topic).await?;
-
-    // Plan the new replication factor first, so that an impossible one is rejected before partitions are added, which
-    // cannot be undone.
-    let mut moves = plan(admin, topic, replication_factor).await?;
-    if let Some(partitions) = partitions {
-        let lists = command.assignment.iter().flat_map(|lists| lists.0.clone());
-        let assignments = (partitions_before..)
-            .zip(lists)
-            .map(|(index, brokers)| ReplicaAssignment { partition: Some(index), brokers });
-        let request = CreatePartitionsRequest {
-            name: topic.to_owned(),
-            partitions,
-            assignments: assignments.collect(),
-            validate_only,
-            ..Default::default()
-        };
-        add_partitions(admin, request).await?;
-        moves = plan(admin, topic, replication_factor).await?;
-    }
-
-    let partitions_reassigned = moves.len();
-    if !validate_only {
-        start(context, &moves).await?;
-    }
-
-    let altered = !validate_only && (partitions.is_some() || partitions_reassigned > 0);
-    Ok(TopicChangeReport {
-        topic,
-        partitions: partitions.unwrap_or(partitions_before),
-        partitions_before,
-        altered,
-        replication_factor,
-        partitions_reassigned,
-    })
-}
-
-async fn plan(admin: &mut ClusterAdmin, topic: &str, factor: Option<i32>) -> Result<Vec<PlannedMove>, ClientError> {
+    topics: &mut PartitionCounts,
+    factor: Option<i32>,
+) -> Result<Vec<PlannedMove>, ClientError> {
+    let names = Vec::from_iter(remaining(topics).map(|(topic, _)| topic.clone()));
     let Some(factor) = factor else { return Ok(Vec::new()) };
-    moves::plan_factor(admin, topic, factor).await
+    if names.len() > 1 {
+        match moves::plan_factors(admin, &names, factor).await {
+            Err(error) if error.kind != ErrorKind::Unreachable => {}
+            planned => return planned,
+        }
+    }
+
+    // A plan fails as a whole, so separate ones show which topics are at fault.
+    let mut planned = Vec::new();
+    for topic in names {
+        match moves::plan_factor(admin, &topic, factor).await {
+            Ok(moves) => planned.extend(moves),
+            Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
+            Err(error) => drop(topics.insert(topic, Err(error))),
+        }
+    }
+    Ok(planned)
 }
 
-async fn start(context: &Context, planned: &[PlannedMove]) -> Result<(), ClientError> {
+async fn start(context: &Context, topics: &mut PartitionCounts, planned: &[PlannedMove]) -> Result<(), ClientError> {
     let requests = Vec::from_iter(planned.iter().map(moves::start_of));
     crate::commands::pace::warn_of_throttle(moves::inherited_throttle(context, &requests).await);
     let outcomes = moves::start(context, &requests, moves::MoveOptions::default()).await?;
-    let Some(one) = outcomes.into_iter().find(|one| !one.error.is_empty()) else { return Ok(()) };
-    Err(denials::of_items(
-        [one.error.as_str()],
-        format!(
+    // The reverse order leaves each topic with its first error.
+    for one in outcomes.into_iter().rev().filter(|one| !one.error.is_empty()) {
+        let message = format!(
             "{}:{}: {} ({}); `odradek reassign list` shows the partitions that move",
             one.topic, one.partition, one.message, one.error
-        ),
-    ))
+        );
+        topics.insert(one.topic, Err(denials::of_items([one.error.as_str()], message)));
+    }
+    Ok(())
 }
 
 fn page(report: &TopicChangeReport<'_>) -> Page {

@@ -17,10 +17,22 @@ use crate::cluster::{BrokerClient, ClusterAdmin};
 
 /// Plans the reassignments that give each partition of a topic `factor` replicas.
 pub async fn plan_factor(admin: &mut ClusterAdmin, topic: &str, factor: i32) -> Result<Vec<PlannedMove>, ClientError> {
-    let topics = vec![topic.to_owned()];
-    let request =
-        PlanReassignmentRequest { topics, replication_factor: factor, needs_sizes: true, ..Default::default() };
-    let mut moves = admin.call(topic, request).await?.moves;
+    plan_factors(admin, &[topic.to_owned()], factor).await
+}
+
+/// Like [`plan_factor`], for at least one topic.
+pub async fn plan_factors(
+    admin: &mut ClusterAdmin,
+    topics: &[String],
+    factor: i32,
+) -> Result<Vec<PlannedMove>, ClientError> {
+    let request = PlanReassignmentRequest {
+        topics: topics.to_vec(),
+        replication_factor: factor,
+        needs_sizes: true,
+        ..Default::default()
+    };
+    let mut moves = admin.call(&topics.join(","), request).await?.moves;
     // A plan also balances the brokers, which was not requested, so drop the moves that leave the replica count
     // unchanged.
     moves.retain(|one| one.target.len() != one.current.len());

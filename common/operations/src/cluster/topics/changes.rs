@@ -254,7 +254,7 @@ pub async fn add_partitions_to_each(
     Ok(errors)
 }
 
-pub async fn count_partitions(admin: &mut ClusterAdmin, topic: &str) -> Result<i32, ClientError> {
+async fn count_partitions(admin: &mut ClusterAdmin, topic: &str) -> Result<i32, ClientError> {
     let request = DescribeTopicRequest { name: topic.to_owned(), ..Default::default() };
     Ok(admin.call(topic, request).await?.partitions.len() as i32)
 }
