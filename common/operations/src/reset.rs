@@ -226,14 +226,14 @@ pub async fn reset_offsets(
         is_share,
         ..Default::default()
     };
-    if validate_only || resets.iter().all(|reset| reset.kind() != ResetKind::Shift) {
-        return admin.call(&subject, request(resets, validate_only)).await;
-    }
 
-    // Resolve the shifts with a dry run, and then commit the resulting offsets.
-    let mut planned = admin.call(&subject, request(resets, true)).await?;
-    if planned.offsets.is_empty() || planned.offsets.iter().any(|offset| !offset.error.is_empty()) {
+    // Only a dry run reports the error of each partition. It also resolves the shifts.
+    let mut planned = admin.call(&subject, request(resets.clone(), true)).await?;
+    if validate_only || planned.offsets.is_empty() || planned.offsets.iter().any(|offset| !offset.error.is_empty()) {
         return Ok(planned);
+    }
+    if resets.iter().all(|reset| reset.kind() != ResetKind::Shift) {
+        return admin.call(&subject, request(resets, false)).await;
     }
     let to_offset = |offset: &ResetOffset| OffsetReset {
         topic: Some(offset.topic.clone()),

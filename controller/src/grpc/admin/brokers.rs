@@ -13,8 +13,9 @@ use odradek_proto::admin as proto;
 use tonic::Status;
 use tonic::codegen::BoxStream;
 
-use super::Call;
 use super::lists::{self, PROGRESS_ITEMS_MAX, ids};
+use super::{AdminApi, Call};
+use crate::history::ChangeFilter;
 
 pub async fn list(call: Call, _: proto::ListBrokersRequest) -> Result<proto::ListBrokersResponse, Status> {
     // Per broker, count the leaders and replicas in topics that the caller may not describe, to leave them out of the
@@ -130,6 +131,13 @@ pub async fn watch_decommission(
     request: proto::WatchDecommissionRequest,
 ) -> Result<BoxStream<proto::DecommissionProgress>, Status> {
     let id = BrokerId(request.broker_id());
+    // A decommission can be complete before its watch begins. Only the history tells that from a mistyped ID.
+    if let Err(unknown) = decommission::progress(&call.image, id) {
+        let api = call.api.clone();
+        if !call.api.world.spawn_blocking(move || was_unregistered(&api, id)).await {
+            return Err(status_of_state(&unknown));
+        }
+    }
     Ok(lists::progress::<proto::WatchDecommissionRequest>(call.api, move |image| {
         let Ok(status) = decommission_status(id, decommission::progress(image, id)) else {
             return (proto::DecommissionProgress { unregistered: true, ..Default::default() }, true);
@@ -142,6 +150,19 @@ pub async fn watch_decommission(
         };
         (progress, !status.decommissioning)
     }))
+}
+
+fn was_unregistered(api: &AdminApi, id: BrokerId) -> bool {
+    let resource = format!("broker/{}", id.0);
+    let mut filter = ChangeFilter::default();
+    loop {
+        let page = api.node.view.changes(filter);
+        let is_found = page.changes().any(|it| it.kind() == proto::ChangeKind::BrokerUnregistered && it.resource == resource);
+        if is_found || !page.more {
+            return is_found;
+        }
+        filter.after_offset = page.last_offset;
+    }
 }
 
 fn decommission_status(

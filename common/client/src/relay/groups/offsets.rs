@@ -76,10 +76,17 @@ impl RelayedChange for proto::ResetOffsetsRequest {
         };
 
         let offsets = relay.plan_reset(group, is_share, &self.resets).await?;
+        if !self.validate_only
+            && let Some(failed) = offsets.iter().find(|offset| !offset.error.is_empty())
+        {
+            let code = ErrorCode::from_name(&failed.error).unwrap_or(ErrorCode::UnknownServerError);
+            return Err(ApiError::new(code, format!("no offset was reset: {}", failed.message)));
+        }
         Ok(proto::ResetOffsetsResponse { offsets, is_new, is_share, ..Default::default() })
     }
 
     async fn execute(&self, relay: &Relay, plan: &mut proto::ResetOffsetsResponse) -> Result<(), ApiError> {
+        // The plan may have been logged by a controller of release 0.6.0, which accepted such errors.
         if plan.offsets.iter().any(|offset| !offset.error.is_empty()) {
             return Ok(());
         }
