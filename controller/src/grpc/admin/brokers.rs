@@ -157,7 +157,8 @@ fn was_unregistered(api: &AdminApi, id: BrokerId) -> bool {
     let mut filter = ChangeFilter::default();
     loop {
         let page = api.node.view.changes(filter);
-        let is_found = page.changes().any(|it| it.kind() == proto::ChangeKind::BrokerUnregistered && it.resource == resource);
+        let is_found =
+            page.changes().any(|it| it.kind() == proto::ChangeKind::BrokerUnregistered && it.resource == resource);
         if is_found || !page.more {
             return is_found;
         }

@@ -43,7 +43,7 @@ pub fn concern(v: &Reader, snapshot: &ClusterSnapshot, name: &str, trouble: Grou
 }
 
 pub fn more_concern(v: &Reader, snapshot: &ClusterSnapshot, count: usize, trouble: GroupTrouble) -> Html {
-    let span = v.span_words(snapshot.late_ms);
+    let span = v.exact_span_words(snapshot.late_ms.unsigned_abs());
     let groups = |english| v.counted(count, english, "个消费组");
     let headline = match trouble {
         GroupTrouble::Lost => {

@@ -68,7 +68,7 @@ fn verdict(v: &Visit, snapshot: &ClusterSnapshot) -> (Html, String) {
 
     let all = v.counted(snapshot.groups.len(), "group", "个消费组");
     let active = v.number(snapshot.groups.iter().filter(|group| group.lag.members > 0).count());
-    let limit = v.span_words(snapshot.late_ms);
+    let limit = v.exact_span_words(snapshot.late_ms.unsigned_abs());
     let lead = tr!(
         v,
         "{all}, {active} with members. A group counts as lagging from {limit} on.",
