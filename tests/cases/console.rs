@@ -3,6 +3,7 @@
 mod alarms;
 mod browser;
 mod cluster;
+mod evidence;
 mod groups;
 pub mod messages;
 pub mod outages;

@@ -100,7 +100,7 @@ fn throttles_and_cancels_a_move(console: &Console, client: &mut Client, bootstra
     await_replicas(client, "moved", &[2, 1])?;
     await_config(bootstrap, moved, list, Some("0:2"))?;
     let page = console.wait_for("/cluster/moves", "of 3.8 MiB copied")?;
-    page.expect("1 partition is moving, for about")?.expect("at most 1 KiB/s")?;
+    page.expect("1 partition is moving, for about")?.expect("1 KiB/s is in force for 1 partition")?;
 
     let cancellation = console.follow(&page, "Cancel all")?;
     console.confirm(&cancellation, "")?.expect("Cancelled 1 move")?;
@@ -160,7 +160,7 @@ fn elects_unclean(console: &Console, cluster: &Cluster) -> Result<()> {
     previewed(console, &form, &[("value", "2")], "1 partition falls below min.insync.replicas")?;
     client.produce("risky", 0, &values("one", 30, 10))?;
     // This preview makes the console read the ends.
-    console.wait_for("/topics/delete?name=risky", "50 records are deleted, which frees")?;
+    console.wait_for("/topics/delete?name=risky", "50 records are deleted, about")?;
     cluster.broker(1).stop()?;
     cluster.broker(2).start()?;
     console.wait_for("/topics/topic?name=risky", "has 1 partition without a leader")?;

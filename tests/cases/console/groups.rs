@@ -54,11 +54,11 @@ fn groups_are_explained_and_changed() {
         fill(bootstrap, NewTopic::new("orders", 2, 2))?;
         let done = resets(&console, bootstrap)?;
         let undo = console.follow(&done, "Undo")?;
-        console.confirm(undo.expect("rereads 15 records of the 2 hours since")?, "")?.expect("is undone")?;
+        console.confirm(undo.expect("rereads up to 15 records of the 2 hours since")?, "")?.expect("is undone")?;
         assert_eq!(committed(&consumer(bootstrap, HOSTILE, "test")?, "orders")?, [5, 20]);
         deletions(&console, bootstrap)?;
         slow_member(&console, bootstrap)?;
-        loop_and_transaction(&console, bootstrap)?;
+        rebalances_and_transaction(&console, bootstrap)?;
         list(&console)?;
         missing_leader(&console, cluster)?;
         let audit = console.audit()?;
@@ -82,8 +82,8 @@ fn resets(console: &Console, bootstrap: &str) -> anyhow::Result<WebPage> {
 
     preview(&[("to", "time"), ("value", "2099-01-31 12:00")])?.expect("This time is in the future")?;
     let by_time = preview(&[("to", "time"), ("value", "-90m")])?;
-    by_time.expect("never reads 5 records of the")?;
-    console.run(&by_time.expect("rereads 10 records of the last")?.command()?)?;
+    by_time.expect("never reads up to 5 records of the")?;
+    console.run(&by_time.expect("rereads up to 10 records of the last")?.command()?)?;
     assert_eq!(committed(&reader, "orders")?, [10, 10]);
     console.confirm(&by_time, HOSTILE)?.expect("the cluster's state has changed")?;
     console.confirm(&preview(&[("to", "shift"), ("value", "-99")])?, HOSTILE)?.expect("are reset in 2 partitions")?;
@@ -91,7 +91,7 @@ fn resets(console: &Console, bootstrap: &str) -> anyhow::Result<WebPage> {
 
     commit(&reader, "orders", &[5, 20])?;
     let to_end = preview(&[("topic", "orders"), ("to", "latest")])?;
-    to_end.expect("never reads 15 records of the last 2 hours")?.expect("Skip 15 records")?;
+    to_end.expect("never reads up to 15 records of the last 2 hours")?.expect("Skip up to 15 records")?;
     let again = console.confirm(&to_end, "another name")?;
     assert_eq!(committed(&reader, "orders")?, [5, 20]);
     // This record is behind the previewed end, and is not skipped.
@@ -116,7 +116,7 @@ fn deletions(console: &Console, bootstrap: &str) -> anyhow::Result<()> {
             }
         };
         let form = console.follow(&console.get(&page_of(HOSTILE))?, "Delete offsets")?;
-        carry_out(console.submit(&form, "Preview", &[("topic", "returns")])?.expect("skips 37 unread records")?)?;
+        carry_out(console.submit(&form, "Preview", &[("topic", "returns")])?.expect("skips up to 37 unread records")?)?;
         assert_eq!([committed(&reader, "returns")?, committed(&reader, "orders")?], [[-1, -1], [5, 20]]);
         carry_out(&console.follow(&console.get(&page_of(HOSTILE))?, "Delete group")?)?;
         assert_eq!(committed(&reader, "orders")?, [-1, -1]);
@@ -134,11 +134,17 @@ fn slow_member(console: &Console, bootstrap: &str) -> anyhow::Result<()> {
         poll();
         Ok(both.iter().all(|one| one.assignment().is_ok_and(|own| own.count() == 1)).then_some(()))
     })?;
-    let page = console.wait_for(&page_of("billing"), "billing is 2 hours behind because one member is slow")?;
+    let page = console.wait_for(&page_of("billing"), "billing is 2 hours behind on the partitions of one member")?;
     page.expect("billing-1 ")?;
     let form = console.follow(&page, "Reset offsets")?;
     let refused = console.submit(&form, "Preview", &[("to", "latest")])?;
-    ensure!(console.confirm(refused.expect("never reads 20 records")?.expect("2 active members")?, "billing").is_err());
+    ensure!(
+        console
+            .confirm(refused.expect("never reads up to 20 records")?.expect("2 active members")?, "billing")
+            .is_err()
+    );
+    let text = refused.text();
+    ensure!(text.find("2 active members") < text.find("never reads"), "the refusal comes first: {refused}");
     console.follow(&page, "Delete group")?.expect("Stop its consumers first")?;
 
     for by_command in [false, true] {
@@ -168,11 +174,11 @@ fn explains(console: &Console, group: &str, english: [&str; 2], chinese: &str) -
     Ok(())
 }
 
-fn loop_and_transaction(console: &Console, bootstrap: &str) -> anyhow::Result<()> {
+fn rebalances_and_transaction(console: &Console, bootstrap: &str) -> anyhow::Result<()> {
     commit(&consumer(bootstrap, "mailer", "test")?, "orders", &[0, 0])?;
     (0..3).try_for_each(|_| member(bootstrap, "mailer", "flaky", "orders").map(drop))?;
     let returned = member(bootstrap, "mailer", "flaky", "orders")?;
-    explains(console, "mailer", ["rebalances repeatedly", "mostly because of flaky"], "反复再均衡")?;
+    explains(console, "mailer", ["times in the last 20 minutes", "Show the rebalances"], "内再均衡了")?;
     console.get(&page_of("mailer"))?.expect("flaky left; no member remained")?;
     drop(returned);
 
@@ -183,12 +189,7 @@ fn loop_and_transaction(console: &Console, bootstrap: &str) -> anyhow::Result<()
     producer.send(record).map_err(|(error, _)| error)?;
     producer.flush(LIMIT)?;
     commit(&consumer(bootstrap, "fraud", "test")?, "orders", &[21, 20])?;
-    explains(
-        console,
-        "fraud",
-        ["because a transaction is open", "a transaction of payments-3"],
-        "等待 payments-3 的事务",
-    )
+    explains(console, "fraud", ["at an open transaction", "a transaction of payments-3"], "payments-3 的事务从此处开始")
 }
 
 fn missing_leader(console: &Console, cluster: &Cluster) -> anyhow::Result<()> {

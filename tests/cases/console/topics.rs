@@ -137,11 +137,11 @@ fn adds_partitions_and_empties(console: &Console, client: &mut Client) -> Result
     console.run(&previewed(console, &form, &[("partitions", "5")], "from 4 to 5")?.command()?)?;
     await_partitions(client, "orders", 5)?;
 
-    let preview = console.wait_for(&page.link("Empty")?, "Delete 20 records")?;
+    let preview = console.wait_for(&page.link("Empty")?, "Up to 20 records are deleted")?;
     preview.expect("that billing has not read are deleted")?.expect("16 records")?.expect("<script>alert(")?;
     ensure!(!preview.body.contains("<script>alert") && !preview.body.contains('\u{202e}'), "{}", preview.body);
     client.produce("orders", 0, &values("later", 3, 100))?;
-    console.confirm(&preview, "orders")?.expect("Deleted 20 records")?;
+    console.confirm(&preview, "orders")?.expect("Emptied 5 partitions")?;
     ensure_eq!(first_offset(client)?, 20, "the records from after the preview stay");
     console.run(&preview.command()?)?;
     ensure_eq!(first_offset(client)?, 23, "the command deletes the present records");

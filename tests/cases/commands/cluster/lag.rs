@@ -48,12 +48,15 @@ fn slow_and_new_members(operator: &Operator, bootstrap: &str) -> anyhow::Result<
     wait_for("both groups are stable", LIMIT, || {
         members.iter().for_each(|member| drop(member.poll(Duration::from_millis(20))));
         operator
-            .types(&[("group lag team", 0, "one slow member: team-a\n"), ("group members fresh", 0, "work:0,1")])
+            .types(&[
+                ("group lag team", 0, "one member lags: team-a (1 partition)\n"),
+                ("group members fresh", 0, "work:0,1"),
+            ])
             .map(Some)
     })?;
     operator.sees(&[
-        ("group why team --sample 100ms", 0, "one slow member: team-a (0 records/s, others 0)"),
-        ("status", 1, "team is 2 d behind on work: one slow member: team-a  odradek group why team\n"),
+        ("group why team --sample 100ms", 0, "one member lags: team-a (1 partition, 0 records/s, others 0)"),
+        ("status", 1, "team is 2 d behind on work: one member lags: team-a (1 partition)  odradek group why team\n"),
         ("status --late 3d", 0, "all data is safe"),
         ("group describe fresh", 0, "lag          unknown\nbehind       unknown\n"),
         ("group describe fresh -o json", 0, r#""members":1,"lag":null,"lag_seconds":null"#),

@@ -19,15 +19,19 @@ pub fn previews(operator: &Operator) -> anyhow::Result<()> {
     anyhow::ensure!(both.contains("but the last in fragile") && !both.contains("no existing records"), "{both}");
     operator.types(&[
         ("config set topic/fragile retention.ms=1h --dry-run", 0, "This deletes up to 10 records"),
-        ("config set topic/fragile retention.ms=1h --dry-run", 0, "Group slow loses 6 unread records"),
+        ("config set topic/fragile retention.ms=1h --dry-run", 0, "Group slow loses up to 6 unread records"),
         ("config set topic/fragile retention.ms=2d --dry-run", 0, "This deletes no existing records"),
         ("config set topic/fragile retention.bytes=0 --dry-run -o json", 0, r#""records":15"#),
         ("config set topic/fragile cleanup.policy+=compact --dry-run", 0, "but the last in fragile"),
         ("config unset topic/fragile retention.ms --dry-run", 0, "This deletes no existing records"),
-        ("topic delete fragile --dry-run", 0, "Group slow loses 11 unread records"),
-        ("records delete fragile --before 7 --dry-run", 0, "Group slow loses 3 unread records"),
-        ("group delete slow --dry-run", 0, "loses its committed offsets in 1 partition, and skips 11 unread records"),
-        ("group delete-offsets slow --topic fragile --dry-run", 0, "skips 11 unread records"),
+        ("topic delete fragile --dry-run", 0, "Group slow loses up to 11 unread records"),
+        ("records delete fragile --before 7 --dry-run", 0, "Group slow loses up to 3 unread records"),
+        (
+            "group delete slow --dry-run",
+            0,
+            "loses its committed offsets in 1 partition, and skips up to 11 unread records",
+        ),
+        ("group delete-offsets slow --topic fragile --dry-run", 0, "skips up to 11 unread records"),
         ("group describe slow -o json", 0, r#""lag":11"#),
         ("config get topic/fragile retention.ms", 0, "-1"),
         ("group delete slow", 0, "deleted"),
@@ -56,14 +60,14 @@ fn a_terminal_is_asked_before_a_loss_and_a_script_is_not() {
         operator.ok("odradek config unset topic/fragile retention.ms")?;
         operator.sees(&[("config get topic/fragile retention.ms", 0, "7d")])?;
         for (line, words) in [
-            ("config set topic/fragile retention.ms=1h", "Group slow loses 6 unread records"),
+            ("config set topic/fragile retention.ms=1h", "Group slow loses up to 6 unread records"),
             ("config set brokers log.retention.ms=1h", "deletes up to 10 records"),
             ("config set broker/1 log.retention.ms=1h", "deletes up to 10 records"),
             ("config set brokers odradek.topic.undelete.ms=0", "can no longer be restored"),
-            ("topic delete fragile --purge", "deletes 15 records"),
+            ("topic delete fragile --purge", "deletes up to 15 records"),
             ("topic delete gone --deleted", "Topic gone"),
-            ("group delete slow", "skips 11 unread records"),
-            ("group delete-offsets slow --topic fragile", "skips 11 unread records"),
+            ("group delete slow", "skips up to 11 unread records"),
+            ("group delete-offsets slow --topic fragile", "skips up to 11 unread records"),
             ("broker unregister 1 --force", "Broker 1 has replicas of"),
             ("user delete eve", "loses its password"),
         ] {

@@ -13,7 +13,7 @@ pub fn a_deletion_has_a_preview_and_refuses_the_future(operator: &Operator) -> a
     }
     operator.mentions("odradek records delete precious --before 1734530400", 1, "write @1734530400")?;
     let preview = "odradek records delete precious --before 2 --dry-run";
-    operator.mentions(preview, 0, "deletes 4 records in 2 partitions of precious, and keeps 4")?;
+    operator.mentions(preview, 0, "deletes up to 4 records in 2 partitions of precious, and keeps 4")?;
     operator.prints(&format!("{preview} -o tsv"), "0\t2\t3\t2 1\t2\t1\t2")?;
     count("8")?;
     // A script is not asked.
@@ -25,7 +25,7 @@ pub fn a_deletion_has_a_preview_and_refuses_the_future(operator: &Operator) -> a
     for (answer, exit, left) in [("\n", 1, "6"), ("no\n", 1, "6"), ("y\n", 0, "5")] {
         let mut deletion = operator.start_at_terminal(100, "odradek records delete precious -p 0 --before 2")?;
         let shown = deletion.shows("[y/N]")?;
-        ensure!(shown.contains("deletes 1 record in 1 partition of precious, and keeps 3"), "{shown}");
+        ensure!(shown.contains("deletes up to 1 record in 1 partition of precious, and keeps 3"), "{shown}");
         deletion.type_in(answer)?;
         deletion.ends_with(exit)?;
         count(left)?;
@@ -43,7 +43,7 @@ pub fn a_deletion_has_a_preview_and_refuses_the_future(operator: &Operator) -> a
     ] {
         let mut deletion = operator.start_at_terminal(100, &format!("bash -o pipefail -c \"{line}\""))?;
         let shown = deletion.shows("[y/N]")?;
-        ensure!(shown.contains("deletes 2 records"), "{line}: {shown}");
+        ensure!(shown.contains("deletes up to 2 records"), "{line}: {shown}");
         deletion.type_in("n\n")?;
         deletion.ends_with(1)?;
         count("2")?;

@@ -37,7 +37,7 @@ const QUERIES: [(&str, &str); 13] = [
     ("group describe readers-0 readers-1 readers-2 --history", "known since"),
     ("group lag readers-0", "200"),
     ("group lag workers-0", "200"),
-    ("records delete orders --before 20 --dry-run", "Group readers-1 loses 40 unread records"),
+    ("records delete orders --before 20 --dry-run", "Group readers-1 loses up to 40 unread records"),
     ("records delete orders --before 20 --dry-run", "Share group workers-1 loses 40 unfinished records"),
 ];
 
