@@ -1,5 +1,6 @@
 //! What nodes tell about themselves: logs and metrics, and how much memory they use.
 
+mod alerts;
 pub mod logs;
 mod memory;
 pub mod metrics;
