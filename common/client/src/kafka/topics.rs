@@ -20,6 +20,19 @@ use crate::relay::status::with_remedy;
 const TOPIC_RESOURCE: i8 = 2;
 /// Kafka's config source code for a config that is set on the topic itself (`DYNAMIC_TOPIC_CONFIG`).
 const SET_ON_TOPIC: i8 = 1;
+/// The configs that decide which records a topic accepts, and how long it keeps them.
+const KEEPING_CONFIGS: [&str; 7] = [
+    "cleanup.policy",
+    "retention.ms",
+    "retention.bytes",
+    "delete.retention.ms",
+    "min.compaction.lag.ms",
+    "max.compaction.lag.ms",
+    "max.message.bytes",
+];
+/// The configs with which a topic keeps the timestamps of old records.
+const TIMESTAMP_CONFIGS: [(&str, &str); 2] =
+    [("message.timestamp.type", "CreateTime"), ("message.timestamp.before.max.ms", "9223372036854775807")];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TopicPresence {
@@ -143,7 +156,8 @@ impl TopicClient {
     }
 
     /// Creates a topic for the records of `source`, with the same partition count and, as far as possible, its
-    /// replication factor and configs. If nobody chose that factor, the new topic gets the default too.
+    /// replication factor and configs. If nobody chose that factor, the new topic gets the default too. No
+    /// default of the target cluster makes it keep less than the source does.
     pub async fn create_like(mut brokers: BrokerClient, name: &str, source: &mut Self) -> Result<Self, ClientError> {
         // Use the minimum, because a partition has additional replicas during a reassignment.
         let wanted_replicas = source.partitions.values().map(|partition| partition.replica_count).min().unwrap_or(1);
@@ -164,11 +178,15 @@ impl TopicClient {
             !(needs_replicas || refuses || name.ends_with(".throttled.replicas"))
         };
         let needed = [(ResourcePattern::single(Resource::Topic(&source.topic)), Operation::DescribeConfigs)];
-        let configs =
-            source.topic_configs().await.map_err(|failure| source.error_for(failure).for_lack_of(needed))?.into_iter();
-        let configs = configs
-            .filter(|config| config.config_source == SET_ON_TOPIC && is_portable(&config.name))
-            .map(|config| CreatableTopicConfig { name: config.name, value: config.value, ..Default::default() });
+        let of_source =
+            source.topic_configs().await.map_err(|failure| source.error_for(failure).for_lack_of(needed))?;
+        let config = |name: &str, value: Option<&str>| CreatableTopicConfig {
+            name: Str::from(name),
+            value: value.map(Str::from),
+            ..Default::default()
+        };
+        let own = of_source.iter().filter(|one| one.config_source == SET_ON_TOPIC && is_portable(&one.name));
+        let configs = own.map(|one| config(&one.name, one.value.as_deref()));
 
         let topic = CreatableTopic {
             name: Str::from(name),
@@ -178,9 +196,31 @@ impl TopicClient {
             ..Default::default()
         };
         let timeout_ms = brokers.timeout_ms();
-        let request = CreateTopicsRequest { topics: vec![topic], timeout_ms, ..Default::default() };
-        let result =
-            brokers.call((if is_factor_default { 4 } else { 2 }, 7), &request).await?.topics.pop().unwrap_or_default();
+        let versions = (if is_factor_default { 4 } else { 2 }, 7);
+        let mut request =
+            CreateTopicsRequest { topics: vec![topic], timeout_ms, validate_only: true, ..Default::default() };
+
+        // Learn the target's defaults from a dry run, and override those that differ. If the response has none, for
+        // lack of permission or from an old broker, set each value that the source has.
+        let planned =
+            brokers.call(versions, &request).await?.topics.pop().and_then(|it| it.configs).unwrap_or_default();
+        let is_default = |name: &str, value: &str| {
+            planned.iter().any(|one| one.name.as_str() == name && one.value.as_deref() == Some(value))
+        };
+        for one in &of_source {
+            let name = one.name.as_str();
+            let is_inherited = one.config_source != SET_ON_TOPIC && KEEPING_CONFIGS.contains(&name);
+            let fixed = TIMESTAMP_CONFIGS.iter().find(|(known, _)| *known == name).map(|(_, value)| *value);
+            let wanted = if is_inherited { one.value.as_deref() } else { fixed };
+            // An older broker rejects a config that it does not know.
+            let is_known = planned.is_empty() || planned.iter().any(|one| one.name.as_str() == name);
+            if is_known && wanted.is_some_and(|value| !is_default(name, value)) {
+                request.topics[0].configs.push(config(name, wanted));
+            }
+        }
+
+        request.validate_only = false;
+        let result = brokers.call(versions, &request).await?.topics.pop().unwrap_or_default();
 
         match ErrorCode::from_code(result.error_code) {
             // The topic may already exist because the request was retried after a lost response.
