@@ -2,22 +2,17 @@
 //! value can be edited and sent again. The exceptions are decimals with an exponent or beyond the range of an `i128`,
 //! and values that violate their type, such as a malformed UUID.
 //!
-//! A union uses the first branch that accepts the value, and tries branches that would round it last. If no branch
-//! accepts it, the value may name its branch as in Avro's own JSON encoding: `{"string": "hi"}`. A missing field takes
-//! its default.
-
-use std::collections::BTreeMap;
+//! A missing field takes its default, and `avro_union` chooses the branch of a union.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use odradek_filter::field::unquoted;
-use odradek_formats::avro::{AvroRecord, AvroSchema, AvroType, BytesLayout, TimeStyle};
-use odradek_formats::{JsonValue, NESTING_MAX};
-use serde_json::value::RawValue;
+use odradek_formats::NESTING_MAX;
+use odradek_formats::avro::{AvroField, AvroRecord, AvroSchema, AvroType, BytesLayout, TimeStyle};
 use uuid::Uuid;
 
 use super::EncodeError;
 use super::input::write_zigzag;
+use super::json_input::{self, Member};
 use super::output::{DECODED_BYTES_MAX, timestamp};
 
 /// The timestamp units, each with its length in nanoseconds.
@@ -25,70 +20,71 @@ const TIME_UNITS: [(&str, i64); 4] =
     [("seconds", 1_000_000_000), ("milliseconds", 1_000_000), ("microseconds", 1000), ("nanoseconds", 1)];
 const YEAR_NANOSECONDS: i128 = 365 * 86_400 * 1_000_000_000;
 
-type Encoded = Result<(), EncodeError>;
-type JsonMembers<'a> = BTreeMap<String, &'a RawValue>;
+pub type Encoded = Result<(), EncodeError>;
 
 pub fn encode(schema: &AvroSchema, json: &str, out: &mut Vec<u8>) -> Encoded {
-    let work_left = json.len().saturating_mul(NESTING_MAX).saturating_add(1 << 20);
-    AvroEncoder { schema, out, work_left, is_in_default: false, is_native: false }.value(&schema.root, json, "$", 0)
+    AvroEncoder::new(schema, json, out).value(&schema.root, json, 0)
 }
 
-struct AvroEncoder<'a> {
-    schema: &'a AvroSchema,
-    out: &'a mut Vec<u8>,
+pub struct AvroEncoder<'a> {
+    pub schema: &'a AvroSchema,
+    pub out: &'a mut Vec<u8>,
     /// The remaining budget of JSON bytes to parse. Without it, nested unions could try exponentially many branches.
     work_left: usize,
-    is_in_default: bool,
+    pub is_in_default: bool,
     /// True while encoding a value in Avro's own JSON encoding, where bytes are a string with one character per byte.
     is_native: bool,
 }
 
-impl AvroEncoder<'_> {
-    fn value(&mut self, schema: &AvroType, json: &str, path: &str, depth: usize) -> Encoded {
+impl<'a> AvroEncoder<'a> {
+    pub fn new(schema: &'a AvroSchema, json: &str, out: &'a mut Vec<u8>) -> Self {
+        let work_left = json.len().saturating_mul(NESTING_MAX).saturating_add(1 << 20);
+        Self { schema, out, work_left, is_in_default: false, is_native: false }
+    }
+
+    pub fn value(&mut self, schema: &AvroType, json: &str, depth: usize) -> Encoded {
         self.work_left = self.work_left.saturating_sub(json.len());
         if depth > NESTING_MAX || self.work_left == 0 || self.out.len() > DECODED_BYTES_MAX {
             return Err(EncodeError::TooLarge);
         }
 
-        let schema = self.schema.resolve(schema);
-        let mismatch = || EncodeError::Mismatch { path: path.to_owned(), expected: description(schema) };
+        let avro = self.schema;
+        let schema = avro.resolve(schema);
+        let mismatch = || EncodeError::mismatch(description(schema));
         if self.is_native
-            && json.starts_with('"')
             && let Some(layout) = schema.layout()
+            && let Some(text) = json_input::string(json)
         {
-            let bytes: Option<Vec<u8>> = unquoted(json).chars().map(|letter| letter.try_into().ok()).collect();
+            let bytes: Option<Vec<u8>> = text.chars().map(|letter| letter.try_into().ok()).collect();
             let expected = r"a string with one character from \u0000 to \u00ff for each of its bytes";
             let written = bytes.and_then(|bytes| write_bytes(self.out, layout, &bytes));
-            return written
-                .ok_or_else(|| EncodeError::Mismatch { path: path.to_owned(), expected: expected.to_owned() });
+            return written.ok_or_else(|| EncodeError::mismatch(expected));
         }
 
         match schema {
-            AvroType::Record(record) => {
-                self.record(record, serde_json::from_str(json).map_err(|_| mismatch())?, path, depth)
-            }
+            AvroType::Record(record) => self.record(record, json_input::members(json).ok_or_else(mismatch)?, depth),
             AvroType::Array(of_items) => {
-                let items: Vec<&RawValue> = serde_json::from_str(json).map_err(|_| mismatch())?;
+                let items = json_input::items(json).ok_or_else(mismatch)?;
                 self.begin_block(items.len());
                 for (index, item) in items.iter().enumerate() {
-                    self.value(of_items, item.get(), &format!("{path}[{index}]"), depth + 1)?;
+                    self.value(of_items, item.get(), depth + 1).map_err(|error| error.in_item(index))?;
                 }
                 self.out.push(0);
                 Ok(())
             }
             AvroType::Map(of_values) => {
-                let members: JsonMembers<'_> = serde_json::from_str(json).map_err(|_| mismatch())?;
+                let members = json_input::members(json).ok_or_else(mismatch)?;
                 self.begin_block(members.len());
                 for (name, member) in members {
                     write_sized(self.out, name.as_bytes());
-                    self.value(of_values, member.get(), &format!("{path}.{name:.64}"), depth + 1)?;
+                    self.value(of_values, member, depth + 1).map_err(|error| error.in_member(&name))?;
                 }
                 self.out.push(0);
                 Ok(())
             }
-            AvroType::Union(branches) => self.union(branches, json, path, depth),
+            AvroType::Union(branches) => self.union(branches, json, depth),
             AvroType::Time(unit, style @ (TimeStyle::Utc | TimeStyle::Local)) if !self.is_in_default => {
-                match json.parse().ok().and_then(|number| wrong_time_unit(number, *unit, *style, path)) {
+                match json.parse().ok().and_then(|number| wrong_time_unit(number, *unit, *style)) {
                     Some(error) => Err(error),
                     None => scalar(schema, json, self.out).ok_or_else(mismatch),
                 }
@@ -97,90 +93,71 @@ impl AvroEncoder<'_> {
         }
     }
 
-    fn union(&mut self, branches: &[AvroType], json: &str, path: &str, depth: usize) -> Encoded {
-        let start = self.out.len();
-        let mut problem = EncodeError::Mismatch { path: path.to_owned(), expected: "null".to_owned() };
-        let mut candidates: Vec<_> = (0..).zip(branches).collect();
-        candidates.sort_by_key(|(_, branch)| rounding(branch, json));
-        for (index, branch) in candidates {
-            write_zigzag(self.out, index);
-            match self.value(branch, json, path, depth) {
-                outcome @ (Ok(()) | Err(EncodeError::WrongTimeUnit { .. })) => return outcome,
-                Err(_) if matches!(branch, AvroType::Null) => {}
-                Err(found) => problem = found,
-            }
-            self.out.truncate(start);
-        }
-
-        // No branch accepts the value as it is. Try Avro's own JSON encoding, in which a single key names the branch.
-        let members: JsonMembers<'_> = serde_json::from_str(json).unwrap_or_default();
-        let (1, Some((name, inner))) = (members.len(), members.first_key_value()) else { return Err(problem) };
-        let names = || branches.iter().map(|branch| self.schema.name(branch));
-        let index = names().position(|full_name| full_name == name);
-        let index = index.or_else(|| names().position(|full_name| full_name.rsplit('.').next() == Some(name)));
-        let Some(index) = index else { return Err(problem) };
-        write_zigzag(self.out, index as i64);
-        self.native(&branches[index], inner.get(), path, depth)
-    }
-
     fn begin_block(&mut self, count: usize) {
         if count > 0 {
             write_zigzag(self.out, count as i64);
         }
     }
 
-    fn record(&mut self, record: &AvroRecord, members: JsonMembers<'_>, path: &str, depth: usize) -> Encoded {
-        if let Some(unknown) = members.keys().find(|name| !record.fields.iter().any(|field| field.name == **name)) {
-            let path = format!("{path}.{unknown:.64}");
-            return Err(EncodeError::UnknownField { path, record: record.name.clone() });
+    pub fn record(&mut self, record: &AvroRecord, members: Vec<Member<'_>>, depth: usize) -> Encoded {
+        let fields = &record.fields;
+        let is_in_order =
+            members.len() == fields.len() && members.iter().zip(fields).all(|((name, _), field)| field.name == **name);
+        if is_in_order {
+            return fields.iter().zip(members).try_for_each(|(field, (_, json))| self.field(field, Some(json), depth));
         }
-        for field in &record.fields {
-            let path = format!("{path}.{}", field.name);
-            match (members.get(&field.name), &field.default) {
-                (Some(member), _) => self.value(&field.schema, member.get(), &path, depth + 1)?,
-                (None, Some(default)) => match self.default(&field.schema, default, &path, depth + 1) {
-                    // Schema registries accept defaults that do not match their type. Treat such a field as having no
-                    // default.
-                    Err(EncodeError::Mismatch { .. }) => return Err(EncodeError::MissingField { path }),
-                    outcome => outcome?,
-                },
-                (None, None) => return Err(EncodeError::MissingField { path }),
+        fields.iter().zip(arranged(record, members)?).try_for_each(|(field, json)| self.field(field, json, depth))
+    }
+
+    fn field(&mut self, field: &AvroField, json: Option<&str>, depth: usize) -> Encoded {
+        let outcome = match (json, &field.default) {
+            (Some(json), _) => self.value(&field.schema, json, depth + 1),
+            (None, Some(default)) => {
+                let was_in_default = std::mem::replace(&mut self.is_in_default, true);
+                let outcome = self.native(&field.schema, &default.to_string(), depth + 1);
+                self.is_in_default = was_in_default;
+                // Schema registries accept defaults that do not match their type. Treat such a field as having no
+                // default.
+                if matches!(outcome, Err(EncodeError::Mismatch { .. })) {
+                    return Err(EncodeError::missing_field(&field.name));
+                }
+                outcome
             }
-        }
-        Ok(())
+            (None, None) => return Err(EncodeError::missing_field(&field.name)),
+        };
+        outcome.map_err(|error| error.in_member(&field.name))
     }
 
-    fn default(&mut self, schema: &AvroType, default: &JsonValue, path: &str, depth: usize) -> Encoded {
-        let was_in_default = std::mem::replace(&mut self.is_in_default, true);
-        let outcome = self.native(schema, &default.to_string(), path, depth);
-        self.is_in_default = was_in_default;
-        outcome
-    }
-
-    fn native(&mut self, schema: &AvroType, json: &str, path: &str, depth: usize) -> Encoded {
+    pub fn native(&mut self, schema: &AvroType, json: &str, depth: usize) -> Encoded {
         let was_native = std::mem::replace(&mut self.is_native, true);
-        let outcome = self.value(schema, json, path, depth);
+        let outcome = self.value(schema, json, depth);
         self.is_native = was_native;
         outcome
     }
 }
 
-/// Ranks how much `schema` would round the number `json`: 0 if it decodes to the same digits, 1 for a lossy double, and
-/// 2 for a lossy float.
-fn rounding(schema: &AvroType, json: &str) -> u8 {
-    let digits = |text: &str| {
-        text.split(['e', 'E']).next().unwrap_or_default().replace(['-', '.'], "").trim_matches('0').to_owned()
-    };
-    match schema {
-        AvroType::Float if json.parse::<f32>().is_ok_and(|it| digits(&format!("{it:e}")) != digits(json)) => 2,
-        AvroType::Double if json.parse::<f64>().is_ok_and(|it| digits(&format!("{it:e}")) != digits(json)) => 1,
-        _ => 0,
+/// Returns the JSON for each of the record's fields, in their order. Fails for a member that would be left over.
+fn arranged<'a>(record: &AvroRecord, mut members: Vec<Member<'a>>) -> Result<Vec<Option<&'a str>>, EncodeError> {
+    members.sort_unstable();
+    if let Some([(name, _), _]) = members.array_windows::<2>().find(|[one, next]| one.0 == next.0) {
+        return Err(EncodeError::mismatch("given only once").in_member(name));
+    }
+
+    let mut is_used = vec![false; members.len()];
+    let values = Vec::from_iter(record.fields.iter().map(|field| {
+        let index = members.binary_search_by(|(name, _)| (**name).cmp(field.name.as_str())).ok()?;
+        is_used[index] = true;
+        Some(members[index].1)
+    }));
+    match is_used.iter().position(|is_used| !is_used) {
+        Some(index) => Err(EncodeError::unknown_field(&members[index].0, &record.name)),
+        None => Ok(values),
     }
 }
 
 /// Detects a timestamp that was probably given in too coarse a unit: in the field's unit it lies before 1971, but in a
 /// coarser one it lies in 1973 or later.
-fn wrong_time_unit(number: i64, unit_nanoseconds: i128, style: TimeStyle, path: &str) -> Option<EncodeError> {
+fn wrong_time_unit(number: i64, unit_nanoseconds: i128, style: TimeStyle) -> Option<EncodeError> {
     let nanoseconds = i128::from(number) * unit_nanoseconds;
     if nanoseconds >= YEAR_NANOSECONDS {
         return None;
@@ -191,22 +168,22 @@ fn wrong_time_unit(number: i64, unit_nanoseconds: i128, style: TimeStyle, path: 
     let time = timestamp(nanoseconds)?.to_string();
     let time = if style == TimeStyle::Local { time.replace('Z', "") } else { time };
     let factor = likely_length / length;
-    Some(EncodeError::WrongTimeUnit { path: path.to_owned(), number, unit, likely_unit, factor, time })
+    Some(EncodeError::WrongTimeUnit { path: String::new(), number, unit, likely_unit, factor, time })
 }
 
 fn scalar(schema: &AvroType, json: &str, out: &mut Vec<u8>) -> Option<()> {
-    let string = json.starts_with('"').then(|| unquoted(json));
-    let float = string.as_deref().filter(|text| ["NaN", "Infinity", "-Infinity"].contains(text)).unwrap_or(json);
+    let string = json_input::string(json);
+    let float = || string.as_deref().filter(|text| ["NaN", "Infinity", "-Infinity"].contains(text)).unwrap_or(json);
     match schema {
         AvroType::Null if json == "null" => {}
         AvroType::Boolean => out.push(json.parse::<bool>().ok()?.into()),
-        AvroType::Int => write_zigzag(out, json.parse::<i32>().ok()?.into()),
-        AvroType::Long => write_zigzag(out, json.parse().ok()?),
+        AvroType::Int | AvroType::TimeMillis => write_zigzag(out, json.parse::<i32>().ok()?.into()),
+        AvroType::Long | AvroType::TimeMicros => write_zigzag(out, json.parse().ok()?),
         AvroType::Float => {
-            out.extend(float.parse::<f32>().ok().filter(|it| it.is_finite() || string.is_some())?.to_le_bytes())
+            out.extend(float().parse::<f32>().ok().filter(|it| it.is_finite() || string.is_some())?.to_le_bytes())
         }
         AvroType::Double => {
-            out.extend(float.parse::<f64>().ok().filter(|it| it.is_finite() || string.is_some())?.to_le_bytes())
+            out.extend(float().parse::<f64>().ok().filter(|it| it.is_finite() || string.is_some())?.to_le_bytes())
         }
         AvroType::String => write_sized(out, string?.as_bytes()),
         AvroType::Bytes(layout) => write_bytes(out, *layout, &STANDARD.decode(&*string?).ok()?)?,
@@ -221,7 +198,7 @@ fn scalar(schema: &AvroType, json: &str, out: &mut Vec<u8>) -> Option<()> {
         AvroType::UuidText => write_sized(out, string.filter(|text| Uuid::parse_str(text).is_ok())?.as_bytes()),
         AvroType::Uuid(layout) => write_bytes(out, *layout, Uuid::parse_str(&string?).ok()?.as_bytes())?,
         AvroType::Decimal { precision, scale, layout } => {
-            let number = unscaled(&unquoted(json), *scale)?;
+            let number = unscaled(string.as_deref().unwrap_or(json), *scale)?;
             let digits = number.unsigned_abs().checked_ilog10().unwrap_or(0) as usize + 1;
             let bytes = (digits <= *precision).then(|| twos_complement(number))?;
             match layout {
@@ -233,10 +210,10 @@ fn scalar(schema: &AvroType, json: &str, out: &mut Vec<u8>) -> Option<()> {
             }
         }
         AvroType::BigDecimal => {
-            let text = unquoted(json);
+            let text = string.as_deref().unwrap_or(json);
             let mut inner = Vec::new();
             let scale = text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
-            write_sized(&mut inner, &twos_complement(unscaled(&text, scale)?));
+            write_sized(&mut inner, &twos_complement(unscaled(text, scale)?));
             write_zigzag(&mut inner, scale as i64);
             write_sized(out, &inner);
         }
@@ -245,7 +222,7 @@ fn scalar(schema: &AvroType, json: &str, out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-fn description(schema: &AvroType) -> String {
+pub fn description(schema: &AvroType) -> String {
     let text = match schema {
         AvroType::Enum(symbols) => return format!("one of {}", symbols.join(", ")),
         AvroType::Bytes(BytesLayout::Fixed(size)) => return format!("{size} bytes in Base64"),
@@ -257,8 +234,8 @@ fn description(schema: &AvroType) -> String {
         AvroType::Array(_) => "a list",
         AvroType::Null | AvroType::Union(_) | AvroType::Named(_) => "null",
         AvroType::Boolean => "true or false",
-        AvroType::Int => "an integer of 32 bits",
-        AvroType::Long => "an integer of 64 bits",
+        AvroType::Int | AvroType::TimeMillis => "an integer of 32 bits",
+        AvroType::Long | AvroType::TimeMicros => "an integer of 64 bits",
         AvroType::Float => "a number between -3.4e38 and 3.4e38",
         AvroType::Double | AvroType::BigDecimal => "a number",
         AvroType::String => "a string",
@@ -281,7 +258,7 @@ fn write_bytes(out: &mut Vec<u8>, layout: BytesLayout, bytes: &[u8]) -> Option<(
 
 fn write_sized(out: &mut Vec<u8>, bytes: &[u8]) {
     write_zigzag(out, bytes.len() as i64);
-    out.extend(bytes);
+    out.extend_from_slice(bytes);
 }
 
 fn time(text: &str, unit: i128, style: TimeStyle) -> Option<i64> {

@@ -7,12 +7,11 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use odradek_filter::field::unquoted;
 use odradek_formats::{RecordPart, SchemaFrame};
 use serde_json::value::RawValue;
 
 use crate::internal::InternalTopic;
-use crate::{Malformed, Schema, SchemaId, message_pack, protobuf};
+use crate::{Malformed, Schema, SchemaId, UnionStyle, json_input, message_pack, protobuf};
 
 /// An eight-byte integer key usually looks as if it began with a schema ID. After this many failed schema lookups, such
 /// keys trigger no further lookups.
@@ -123,6 +122,8 @@ pub struct Content<'a> {
     pub raw: &'a [u8],
     /// The content decoded to JSON. If that JSON is a single string, this is the string without its quotes.
     decoded: Option<String>,
+    /// True if `decoded` is such a string.
+    pub(crate) is_string: bool,
     format: ContentFormat,
     pub schema_id: Option<SchemaId>,
     pub problem: Option<DecodeProblem>,
@@ -131,15 +132,18 @@ pub struct Content<'a> {
 impl<'a> Content<'a> {
     #[inline]
     pub fn plain(raw: &'a [u8]) -> Self {
-        Self { raw, decoded: None, format: ContentFormat::Automatic, schema_id: None, problem: None }
+        Self { raw, decoded: None, is_string: false, format: ContentFormat::Automatic, schema_id: None, problem: None }
     }
 
     fn of(raw: &'a [u8], format: ContentFormat, json: Result<String, Malformed>) -> Self {
-        let text = |json: String| if json.starts_with('"') { unquoted(&json).into_owned() } else { json };
-        match json {
-            Ok(json) => Self { decoded: Some(text(json)), format, ..Self::plain(raw) },
-            Err(reason) => Self::undecoded(raw, DecodeProblem::Malformed(format, reason)),
-        }
+        let json = match json {
+            Ok(json) => json,
+            Err(reason) => return Self::undecoded(raw, DecodeProblem::Malformed(format, reason)),
+        };
+        // Stored JSON keeps a string's escapes, whose spelling could not be restored.
+        let is_lossless = |text: &Cow<'_, str>| format != ContentFormat::Json || text.len() + 2 == json.len();
+        let string = json_input::string(&json).filter(is_lossless).map(Cow::into_owned);
+        Self { is_string: string.is_some(), decoded: Some(string.unwrap_or(json)), format, ..Self::plain(raw) }
     }
 
     fn undecoded(raw: &'a [u8], problem: DecodeProblem) -> Self {
@@ -161,6 +165,14 @@ impl<'a> Content<'a> {
 
     pub fn is_decoded(&self) -> bool {
         self.decoded.is_some()
+    }
+
+    pub(crate) fn decoded_format(&self) -> Option<ContentFormat> {
+        self.is_decoded().then_some(self.format)
+    }
+
+    pub fn into_decoded(self) -> Option<String> {
+        self.decoded
     }
 
     /// Returns the format to display, which is never `Automatic`, and the text to show. The text is `None` for `Bytes`.
@@ -194,6 +206,7 @@ pub struct ContentDecoder {
     /// The schema that the user has provided in a file.
     pub schema: Option<Arc<Schema>>,
     pub internal: Option<InternalTopic>,
+    pub unions: UnionStyle,
 }
 
 type Decoded<'a> = Result<Content<'a>, MissingSchema>;
@@ -255,7 +268,7 @@ impl ContentDecoder {
     /// Tries the schema file first, and then the schema ID in the content's prefix. That order matters because unframed
     /// Avro may also begin with a zero byte.
     fn decode_binary<'a>(&self, raw: &'a [u8], registry: &RegistrySchemas) -> Decoded<'a> {
-        let unframed = self.file().map(|schema| Content::of(raw, schema.format(), schema.decode(raw)));
+        let unframed = self.file().map(|schema| Content::of(raw, schema.format(), schema.decode_as(raw, self.unions)));
         let integer_format = self.integer_format(raw);
         let is_worth_asking = |frame: &SchemaFrame<'_>| {
             integer_format.is_none() || registry.failures < GUESSES_MAX || registry.by_id.contains_key(&frame.id)
@@ -277,7 +290,7 @@ impl ContentDecoder {
         let id = frame.id;
         let framed = |schema: &Schema| Content {
             schema_id: Some(id),
-            ..Content::of(raw, schema.format(), schema.decode_framed(frame))
+            ..Content::of(raw, schema.format(), schema.decode_framed(frame, self.unions))
         };
 
         let problem = match (registry.by_id.get(&id), &registry.others) {
@@ -285,7 +298,7 @@ impl ContentDecoder {
             (None, OtherSchemas::Request) => return Err(MissingSchema(id)),
             (None, OtherSchemas::NoRegistry) => DecodeProblem::NoRegistry { id },
             (None, OtherSchemas::TooMany) => {
-                DecodeProblem::Unavailable { id, reason: "the records name too many different schemas".into() }
+                DecodeProblem::Unavailable { id, reason: "the records name too many unknown schemas".into() }
             }
             (Some(Err(reason)), _) | (None, OtherSchemas::Unusable(reason)) => {
                 DecodeProblem::Unavailable { id, reason: reason.clone() }
@@ -298,7 +311,7 @@ impl ContentDecoder {
                 let json = frame.message_indexes().and_then(|(_, data)| protobuf::decode(None, data));
                 Some(Content::of(raw, self.format, json))
             }
-            (None, ContentFormat::Json) => Some(framed(&Schema::json())),
+            (None, ContentFormat::Json) => Some(framed(Schema::json())),
             _ => None,
         };
         Ok(guessed.filter(Content::is_decoded).unwrap_or_else(|| Content::undecoded(raw, problem)))

@@ -23,6 +23,9 @@ pub enum ContentEncoder {
     Schema {
         schema: Arc<Schema>,
         id: Option<u32>,
+        /// The schemas of the topic's other event types, if the user has not chosen among them. A value that one of
+        /// them also accepts is refused.
+        rivals: Vec<Arc<Schema>>,
     },
     Int32,
     Int64,
@@ -40,12 +43,14 @@ impl ContentEncoder {
             Self::Int64 => {
                 text.trim().parse().map(|number| i64::to_be_bytes(number).into()).map_err(|_| no_integer(64))
             }
-            Self::Schema { schema, id } => schema.encode(text, *id).or_else(|error| {
-                if !schema.may_be_string(text) {
-                    return Err(error);
-                }
-                schema.encode(&serde_json::Value::from(text).to_string(), *id).map_err(|_| error)
-            }),
+            Self::Schema { schema, id, rivals } => {
+                let bytes = encode_with(schema, text, *id)?;
+                let Some(rival) = rivals.iter().find(|rival| encode_with(rival, text, None).is_ok()) else {
+                    return Ok(bytes);
+                };
+                let [first, second] = [schema, rival].map(|schema| schema.name().unwrap_or_default().to_owned());
+                Err(EncodeError::AmbiguousSchema { first, second })
+            }
         }
     }
 
@@ -60,6 +65,15 @@ impl ContentEncoder {
     pub fn schema_id(&self) -> Option<u32> {
         if let Self::Schema { id, .. } = self { *id } else { None }
     }
+}
+
+fn encode_with(schema: &Schema, text: &str, id: Option<u32>) -> Result<Vec<u8>, EncodeError> {
+    schema.encode(text, id).or_else(|error| {
+        if !schema.may_be_string(text) {
+            return Err(error);
+        }
+        schema.encode(&serde_json::Value::from(text).to_string(), id).map_err(|_| error)
+    })
 }
 
 /// The encoding options that the user has chosen. Everything else is derived from the topic.
@@ -92,6 +106,20 @@ pub enum EncoderError {
     Search(#[from] ClientError),
     #[error("the registry's response lacks the schema's id")]
     NoNumber,
+    #[error("it was decoded from {0}, which cannot be written; export it without decoding")]
+    NoEncoder(String),
+    #[error("it was not decoded with a registry's schema; give its schema file")]
+    NoOriginal,
+    #[error(
+        "its schema had the id {id}, and this registry has it neither under that id nor in {subject}; register it \
+         there, or choose another schema with --subject or a schema file"
+    )]
+    OtherOriginal { id: SchemaId, subject: String },
+    #[error(
+        "it was exported as {exported}, and the chosen schema is {chosen}; to convert it, remove its {}_encoding",
+        part.name()
+    )]
+    OtherName { exported: String, chosen: String, part: RecordPart },
     #[error(transparent)]
     Message(#[from] SchemaError),
 }
@@ -114,6 +142,8 @@ enum TopicHabit {
     Registry {
         id: SchemaId,
         message: Option<String>,
+        /// One schema for each record name among the recent records.
+        event_types: Vec<Arc<Schema>>,
     },
     Integer(ContentEncoder),
     Other,
@@ -177,7 +207,7 @@ impl SchemaStore {
         let decoder = self.decoder(topic, part, ContentFormat::Automatic);
         let habit = self.habit(&decoder, recent).await;
         let (used_id, used_message) = match &habit {
-            TopicHabit::Registry { id, message } => (Some(*id), message.as_deref()),
+            TopicHabit::Registry { id, message, .. } => (Some(*id), message.as_deref()),
             _ => (None, None),
         };
 
@@ -186,6 +216,7 @@ impl SchemaStore {
         let is_beside_file =
             self.registry.origin == RegistryOrigin::Surroundings && self.files.keys().any(|(other, _)| other == topic);
         let is_plain = used_id.is_none() && choice.subject.is_none() && (decoder.schema.is_some() || is_beside_file);
+        let is_chosen = choice.subject.is_some() || choice.message.is_some() || decoder.schema.is_some();
         let found = match decoder.schema {
             Some(file) if choice.id_of_file.is_some() => Some((file, choice.id_of_file)),
             file if is_plain && !self.has_subject(&default_subject(topic, part), recent).await? => {
@@ -202,7 +233,13 @@ impl SchemaStore {
             Some(name) => Some(schema.select(name)?),
             None => used_message.and_then(|name| schema.select(name).ok()),
         };
-        Ok(Some(ContentEncoder::Schema { schema: selected.map_or(schema, Arc::new), id }))
+        let schema = selected.map_or(schema, Arc::new);
+        let mut rivals = match habit {
+            TopicHabit::Registry { event_types, .. } if !is_chosen => event_types,
+            _ => Vec::new(),
+        };
+        rivals.retain(|rival| rival.name().zip(schema.name()).is_some_and(|(theirs, own)| theirs != own));
+        Ok(Some(ContentEncoder::Schema { schema, id, rivals }))
     }
 
     /// Returns the subject's latest schema with its ID or, if the default subject does not exist, the schema `used_id`
@@ -241,6 +278,8 @@ impl SchemaStore {
     async fn habit(&self, decoder: &ContentDecoder, recent: &[Record]) -> TopicHabit {
         let mut schemas = self.none_yet();
         let mut formats = Vec::new();
+        let mut newest = None;
+        let mut event_types: Vec<Arc<Schema>> = Vec::new();
         for record in recent {
             let Some(content) = self.decode(decoder, record, &mut schemas).await else { continue };
             let Some(id) = content.named_schema() else {
@@ -249,10 +288,18 @@ impl SchemaStore {
             };
             let frame = named_schema(decoder.part, record);
             let schema = schemas.by_id.get(&id).and_then(|schema| schema.as_ref().ok());
-            return TopicHabit::Registry {
-                id,
-                message: schema.zip(frame).and_then(|(it, frame)| it.message_in(frame)),
-            };
+            let message = schema.zip(frame).and_then(|(schema, frame)| schema.message_in(frame));
+            if let Some(schema) = schema
+                && let name = message.as_deref().or_else(|| schema.name())
+                && event_types.iter().all(|known| known.name() != name)
+            {
+                let selected = message.as_deref().and_then(|name| schema.select(name).ok());
+                event_types.push(selected.map_or_else(|| schema.clone(), Arc::new));
+            }
+            newest.get_or_insert((id, message));
+        }
+        if let Some((id, message)) = newest {
+            return TopicHabit::Registry { id, message, event_types };
         }
 
         let is_usual = |encoder: &ContentEncoder| {
@@ -265,6 +312,6 @@ impl SchemaStore {
     }
 }
 
-fn default_subject(topic: &str, part: RecordPart) -> String {
+pub(crate) fn default_subject(topic: &str, part: RecordPart) -> String {
     format!("{topic}-{}", part.name())
 }

@@ -12,16 +12,22 @@
 
 mod avro;
 mod avro_encoder;
+mod avro_union;
 pub mod comparison;
 mod content;
 pub mod draft;
+mod encode_error;
 mod encoder;
+mod export;
 mod file;
 pub mod import;
 pub mod internal;
+mod json_input;
 mod message_pack;
 mod output;
 mod protobuf;
+mod protobuf_encoder;
+mod protobuf_layout;
 mod protobuf_schema;
 pub mod registry;
 mod schema;
@@ -34,11 +40,13 @@ pub use odradek_formats::{
     SchemaLanguage, SchemaSource, input,
 };
 
+pub use self::avro::UnionStyle;
 pub use self::content::{
     Content, ContentDecoder, ContentFormat, DecodeProblem, MissingSchema, OtherSchemas, RegistrySchemas, is_json,
 };
+pub use self::encode_error::EncodeError;
 pub use self::encoder::{ContentEncoder, EncoderChoice, EncoderError};
 pub use self::file::{SchemaFile, SchemaFileError};
 pub use self::output::{DECODED_BYTES_MAX, indented};
-pub use self::schema::{EncodeError, Schema};
+pub use self::schema::Schema;
 pub use self::store::{SchemaStore, named_schema};

@@ -3,10 +3,12 @@
 //! Every value adds at least one byte of output, so the size limit also bounds the CPU time, even for items that
 //! consume no input.
 
-use std::fmt::{Display, Write};
+use std::fmt::Display;
+use std::io::Write;
 
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
+use serde::Serialize;
 
 use super::{Malformed, NESTING_MAX};
 
@@ -22,7 +24,8 @@ pub const TOO_DEEP: Malformed = "the data is nested too deeply";
 pub type Written = Result<(), Malformed>;
 
 pub struct JsonOutput {
-    text: String,
+    /// Invariant: UTF-8.
+    text: Vec<u8>,
     bytes_max: usize,
     depth: usize,
 }
@@ -30,11 +33,15 @@ pub struct JsonOutput {
 impl JsonOutput {
     pub fn new(input_bytes: usize) -> Self {
         let bytes_max = input_bytes.saturating_mul(GROWTH_MAX).saturating_add(BASE_BYTES).min(DECODED_BYTES_MAX);
-        Self { text: String::new(), bytes_max, depth: 0 }
+        Self { text: Vec::with_capacity(input_bytes.min(BASE_BYTES) * 4), ..Self::with_limit(bytes_max) }
+    }
+
+    pub fn with_limit(bytes_max: usize) -> Self {
+        Self { text: Vec::new(), bytes_max, depth: 0 }
     }
 
     pub fn finish(self) -> String {
-        self.text
+        String::from_utf8(self.text).expect("only text is written")
     }
 
     /// Writes a number, a literal, or other JSON.
@@ -44,26 +51,20 @@ impl JsonOutput {
         self.check(0)
     }
 
+    /// Writes a number, a boolean or a string. It is faster than `raw`.
+    pub fn value(&mut self, value: impl Serialize) -> Written {
+        self.separate();
+        let _ = serde_json::to_writer(&mut self.text, &value);
+        self.check(0)
+    }
+
+    pub fn null(&mut self) -> Written {
+        self.value(())
+    }
+
     pub fn string(&mut self, text: &str) -> Written {
         self.check(text.len())?;
-        self.separate();
-        self.text.push('"');
-        for piece in text.split_inclusive(needs_escape) {
-            match piece.chars().next_back().filter(|last| needs_escape(*last)) {
-                Some(last) => {
-                    self.text.push_str(&piece[..piece.len() - 1]);
-                    let _ = match last {
-                        '"' | '\\' => write!(self.text, "\\{last}"),
-                        '\n' | '\r' | '\t' => write!(self.text, "{}", last.escape_default()),
-                        _ => write!(self.text, "\\u{:04x}", u32::from(last)),
-                    };
-                    self.check(0)?;
-                }
-                None => self.text.push_str(piece),
-            }
-        }
-        self.text.push('"');
-        Ok(())
+        self.value(text)
     }
 
     pub fn utf8(&mut self, bytes: &[u8]) -> Written {
@@ -82,12 +83,12 @@ impl JsonOutput {
 
     /// Writes the shortest digits that parse back to the same number. NaN and infinities become strings, because JSON
     /// cannot represent them.
-    pub fn float<F: Into<f64> + Copy + std::fmt::Debug>(&mut self, number: F) -> Written {
+    pub fn float<F: Into<f64> + Copy + Serialize>(&mut self, number: F) -> Written {
         match number.into() {
             wide if wide.is_nan() => self.quoted("NaN"),
             f64::INFINITY => self.quoted("Infinity"),
             f64::NEG_INFINITY => self.quoted("-Infinity"),
-            _ => self.raw(format_args!("{number:?}")),
+            _ => self.value(number),
         }
     }
 
@@ -101,7 +102,7 @@ impl JsonOutput {
 
     pub fn name(&mut self, name: &str) -> Written {
         self.string(name)?;
-        self.text.push(':');
+        self.text.push(b':');
         Ok(())
     }
 
@@ -110,39 +111,40 @@ impl JsonOutput {
         self.separate();
         let start = self.text.len();
         write(self)?;
-        if self.text[start..].starts_with('"') {
-            self.text.push(':');
+        if self.text[start..].starts_with(b"\"") {
+            self.text.push(b':');
             return Ok(());
         }
         let name = self.text.split_off(start);
-        self.name(&name)
+        self.name(&String::from_utf8_lossy(&name))
     }
 
     /// Begins an object or a list with its bracket.
     pub fn open(&mut self, bracket: char) -> Written {
         self.depth += 1;
-        if self.depth > NESTING_MAX { Err(TOO_DEEP) } else { self.raw(bracket) }
+        if self.depth > NESTING_MAX {
+            return Err(TOO_DEEP);
+        }
+        self.separate();
+        self.text.push(bracket as u8);
+        self.check(0)
     }
 
     pub fn close(&mut self, bracket: char) -> Written {
         self.depth -= 1;
-        self.text.push(bracket);
+        self.text.push(bracket as u8);
         self.check(0)
     }
 
     fn separate(&mut self) {
-        if !matches!(self.text.as_bytes().last(), None | Some(b'{' | b'[' | b':' | b',')) {
-            self.text.push(',');
+        if !matches!(self.text.last(), None | Some(b'{' | b'[' | b':' | b',')) {
+            self.text.push(b',');
         }
     }
 
     fn check(&self, more_bytes: usize) -> Written {
         if self.text.len() + more_bytes > self.bytes_max { Err(TOO_LARGE) } else { Ok(()) }
     }
-}
-
-fn needs_escape(letter: char) -> bool {
-    matches!(letter, '"' | '\\' | '\0'..='\x1f')
 }
 
 pub fn timestamp(nanoseconds: i128) -> Option<jiff::Timestamp> {

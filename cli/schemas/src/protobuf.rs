@@ -4,11 +4,11 @@
 //! numbers, fields without presence show their defaults, and `Any` and `FieldMask` are ordinary messages. A field that
 //! the schema lacks is keyed by its number.
 
-use odradek_formats::declared_name;
-use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
+use prost_reflect::Kind;
 
 use super::input::{ByteInput, signed};
 use super::output::{JsonOutput, TOO_DEEP, TOO_LARGE, Written};
+use super::protobuf_layout::{FieldLayout, FieldShape, JsonForm, MessageType, packed_wire_type};
 use super::{Malformed, NESTING_MAX};
 
 /// The maximum number of fields in one key or value. Each takes 32 bytes of memory, and packed numbers count as one
@@ -27,7 +27,7 @@ enum WireValue<'a> {
 
 type WireField<'a> = (u32, WireValue<'a>);
 
-pub fn decode(message: Option<&MessageDescriptor>, bytes: &[u8]) -> Result<String, Malformed> {
+pub fn decode(message: Option<MessageType<'_>>, bytes: &[u8]) -> Result<String, Malformed> {
     let mut decoder = ProtobufDecoder { fields_left: FIELDS_MAX, depth: 0 };
     let mut out = JsonOutput::new(bytes.len());
     decoder.message(message, &[(0, WireValue::Bytes(bytes))], &mut out)?;
@@ -35,9 +35,9 @@ pub fn decode(message: Option<&MessageDescriptor>, bytes: &[u8]) -> Result<Strin
 }
 
 /// Returns true if `message` declares every top-level field in `bytes`, and the data can be decoded with it.
-pub fn fits(message: &MessageDescriptor, bytes: &[u8]) -> bool {
+pub fn fits(message: MessageType<'_>, bytes: &[u8]) -> bool {
     let fields = ProtobufDecoder { fields_left: FIELDS_MAX, depth: 0 }.fields(&[(0, WireValue::Bytes(bytes))]);
-    fields.is_ok_and(|fields| fields.iter().all(|(number, _)| message.get_field(*number).is_some()))
+    fields.is_ok_and(|fields| fields.iter().all(|(number, _)| message.field(*number).is_some()))
         && decode(Some(message), bytes).is_ok()
 }
 
@@ -52,7 +52,7 @@ impl ProtobufDecoder {
     /// Parses a message into its fields, sorted by field number. If it occurs in several `parts`, they are merged, as
     /// Protobuf requires.
     fn fields<'a>(&mut self, parts: &[WireField<'a>]) -> Result<Vec<WireField<'a>>, Malformed> {
-        let mut fields = Vec::new();
+        let mut fields = Vec::with_capacity(16);
         for (_, part) in parts {
             let WireValue::Bytes(bytes) = *part else { return Err(WRONG_TYPE) };
             let mut input = ByteInput(bytes);
@@ -65,116 +65,116 @@ impl ProtobufDecoder {
         Ok(fields)
     }
 
-    fn message(
-        &mut self,
-        message: Option<&MessageDescriptor>,
-        parts: &[WireField<'_>],
-        out: &mut JsonOutput,
-    ) -> Written {
+    fn message(&mut self, message: Option<MessageType<'_>>, parts: &[WireField<'_>], out: &mut JsonOutput) -> Written {
         self.depth += 1;
         if self.depth > NESTING_MAX {
             return Err(TOO_DEEP);
         }
         let fields = self.fields(parts)?;
-        let well_known = message.and_then(|message| self.well_known(message, &fields, out));
-        well_known.unwrap_or_else(|| self.object(message, &fields, out))?;
+        match message {
+            Some(message) if message.layout.form != JsonForm::Object => self.well_known(message, &fields, out)?,
+            _ => self.object(message, &fields, out)?,
+        }
         self.depth -= 1;
         Ok(())
     }
 
-    fn object(
-        &mut self,
-        message: Option<&MessageDescriptor>,
-        fields: &[WireField<'_>],
-        out: &mut JsonOutput,
-    ) -> Written {
+    fn object(&mut self, message: Option<MessageType<'_>>, fields: &[WireField<'_>], out: &mut JsonOutput) -> Written {
         out.open('{')?;
-        for field in message.iter().flat_map(|message| message.fields()) {
-            let values = numbered(fields, field.number());
-            if !values.is_empty() || !field.supports_presence() {
-                out.name(declared_name(field.name()))?;
-                self.field(&field, values, out)?;
+
+        // The fields of the data and those of the schema are both sorted by number.
+        let mut given = fields.chunk_by(|a, b| a.0 == b.0).peekable();
+        let mut unknown = Vec::new();
+        if let Some(message) = message {
+            for field in &message.layout.fields {
+                while let Some(values) = given.next_if(|values| values[0].0 < field.number) {
+                    unknown.push(values);
+                }
+                let values = given.next_if(|values| values[0].0 == field.number);
+                if values.is_some() || field.shape != FieldShape::Optional {
+                    out.name(&field.name)?;
+                    self.field(message, field, values.unwrap_or_default(), out)?;
+                }
             }
         }
-        for values in fields.chunk_by(|a, b| a.0 == b.0) {
-            let number = values[0].0;
-            if message.is_none_or(|message| message.get_field(number).is_none()) {
-                out.name(&number.to_string())?;
-                self.unknown(values, out)?;
-            }
+
+        for values in unknown.into_iter().chain(given) {
+            out.name(&values[0].0.to_string())?;
+            self.unknown(values, out)?;
         }
         out.close('}')
     }
 
-    fn field(&mut self, field: &FieldDescriptor, values: &[WireField<'_>], out: &mut JsonOutput) -> Written {
-        match field.kind() {
-            Kind::Message(entry) if field.is_map() => {
-                let key = entry.map_entry_key_field();
-                let value = entry.map_entry_value_field();
+    fn field(
+        &mut self,
+        owner: MessageType<'_>,
+        field: &FieldLayout,
+        values: &[WireField<'_>],
+        out: &mut JsonOutput,
+    ) -> Written {
+        let kind = &field.kind;
+        match (field.shape, owner.of(field)) {
+            (FieldShape::Map, Some(entry)) if let [key, value] = entry.layout.fields.as_slice() => {
                 out.open('{')?;
                 for part in values.chunks(1) {
                     let pair = self.fields(part)?;
-                    out.name_from(|out| self.field(&key, numbered(&pair, 1), out))?;
-                    self.field(&value, numbered(&pair, 2), out)?;
+                    out.name_from(|out| self.field(entry, key, numbered(&pair, 1), out))?;
+                    self.field(entry, value, numbered(&pair, 2), out)?;
                 }
                 out.close('}')
             }
-            kind if field.is_list() => {
+            (FieldShape::Map | FieldShape::List | FieldShape::PackedList, message) => {
                 out.open('[')?;
                 for part in values.chunks(1) {
-                    match (&kind, part[0].1, packed_wire_type(&kind)) {
-                        (Kind::Message(message), ..) => self.message(Some(message), part, out)?,
+                    match (message, part[0].1, packed_wire_type(kind)) {
+                        (Some(_), ..) => self.message(message, part, out)?,
                         (_, WireValue::Bytes(bytes), Some(wire_type)) => {
                             let mut input = ByteInput(bytes);
                             while !input.0.is_empty() {
-                                scalar(&kind, read_value(&mut input, wire_type)?, out)?;
+                                scalar(kind, read_value(&mut input, wire_type)?, out)?;
                             }
                         }
-                        (_, value, _) => scalar(&kind, value, out)?,
+                        (_, value, _) => scalar(kind, value, out)?,
                     }
                 }
                 out.close(']')
             }
-            Kind::Message(message) => self.message(Some(&message), values, out),
-            kind => {
-                let default = match packed_wire_type(&kind) {
-                    Some(wire_type) => read_value(&mut ByteInput(&[0; 8]), wire_type)?,
-                    None => WireValue::Bytes(&[]),
-                };
-                scalar(&kind, values.last().map_or(default, |(_, value)| *value), out)
-            }
+            (_, Some(message)) => self.message(Some(message), values, out),
+            (_, None) => match (values.last(), packed_wire_type(kind)) {
+                (Some((_, value)), _) => scalar(kind, *value, out),
+                (None, Some(wire_type)) => scalar(kind, read_value(&mut ByteInput(&[0; 8]), wire_type)?, out),
+                (None, None) => scalar(kind, WireValue::Bytes(&[]), out),
+            },
         }
     }
 
-    /// Writes one of Google's well-known types in its special JSON form. Returns `None` for `Any`, `FieldMask` and
-    /// every message that has no such form.
-    fn well_known(
-        &mut self,
-        message: &MessageDescriptor,
-        fields: &[WireField<'_>],
-        out: &mut JsonOutput,
-    ) -> Option<Written> {
+    /// Writes one of Google's well-known types in its special JSON form.
+    fn well_known(&mut self, message: MessageType<'_>, fields: &[WireField<'_>], out: &mut JsonOutput) -> Written {
         let last = |number| numbered(fields, number).last().map(|(_, value)| *value);
         let integer = |number| if let Some(WireValue::Varint(value)) = last(number) { value as i64 } else { 0 };
         let nanoseconds = i128::from(integer(1)) * 1_000_000_000 + i128::from(integer(2) as i32);
-        Some(match message.full_name().strip_prefix("google.protobuf.")? {
-            "Timestamp" => out.time(nanoseconds, nanoseconds),
-            "Duration" => {
+        match message.layout.form {
+            JsonForm::Timestamp => out.time(nanoseconds, nanoseconds),
+            JsonForm::Duration => {
                 let sign = if nanoseconds < 0 { "-" } else { "" };
                 let length = nanoseconds.unsigned_abs();
                 let seconds = format!("{}.{:09}", length / 1_000_000_000, length % 1_000_000_000);
                 out.quoted(format_args!("{sign}{}s", seconds.trim_end_matches('0').trim_end_matches('.')))
             }
-            "Value" => match fields.last().and_then(|(number, _)| message.get_field(*number)) {
-                Some(field) if field.number() > 1 => self.field(&field, numbered(fields, field.number()), out),
-                _ => out.raw("null"),
+            JsonForm::Value => match fields.last() {
+                // As in Protobuf's JSON mapping, because the text would mean a string.
+                Some((_, WireValue::Fixed64(bytes))) if !f64::from_le_bytes(*bytes).is_finite() => {
+                    Err("a google.protobuf.Value holds a number that JSON lacks")
+                }
+                Some((number @ 2.., _)) if let Some(field) = message.field(*number) => {
+                    self.field(message, field, numbered(fields, *number), out)
+                }
+                _ => out.null(),
             },
-            "Struct" | "ListValue" | "DoubleValue" | "FloatValue" | "Int64Value" | "UInt64Value" | "Int32Value"
-            | "UInt32Value" | "BoolValue" | "StringValue" | "BytesValue" => {
-                self.field(&message.get_field(1)?, numbered(fields, 1), out)
+            JsonForm::Wrapper | JsonForm::Object => {
+                self.field(message, &message.layout.fields[0], numbered(fields, 1), out)
             }
-            _ => return None,
-        })
+        }
     }
 
     /// Writes a field that has no schema. Length-delimited bytes are shown as a message if they parse as one and are
@@ -237,33 +237,23 @@ fn read_value<'a>(input: &mut ByteInput<'a>, wire_type: u64) -> Result<WireValue
     }
 }
 
-/// Returns the wire type of `kind` if repeated fields of that kind can be packed.
-fn packed_wire_type(kind: &Kind) -> Option<u64> {
-    match kind {
-        Kind::String | Kind::Bytes | Kind::Message(_) => None,
-        Kind::Double | Kind::Fixed64 | Kind::Sfixed64 => Some(1),
-        Kind::Float | Kind::Fixed32 | Kind::Sfixed32 => Some(5),
-        _ => Some(0),
-    }
-}
-
 fn scalar(kind: &Kind, value: WireValue<'_>, out: &mut JsonOutput) -> Written {
     match (kind, value) {
-        (Kind::Int32, WireValue::Varint(number)) => out.raw(number as i32),
-        (Kind::Int64, WireValue::Varint(number)) => out.raw(number as i64),
-        (Kind::Uint32 | Kind::Uint64, WireValue::Varint(number)) => out.raw(number),
-        (Kind::Sint32 | Kind::Sint64, WireValue::Varint(number)) => out.raw(signed(number)),
-        (Kind::Bool, WireValue::Varint(number)) => out.raw(number != 0),
+        (Kind::Int32, WireValue::Varint(number)) => out.value(number as i32),
+        (Kind::Int64, WireValue::Varint(number)) => out.value(number as i64),
+        (Kind::Uint32 | Kind::Uint64, WireValue::Varint(number)) => out.value(number),
+        (Kind::Sint32 | Kind::Sint64, WireValue::Varint(number)) => out.value(signed(number)),
+        (Kind::Bool, WireValue::Varint(number)) => out.value(number != 0),
         (Kind::Enum(names), WireValue::Varint(number)) => match names.get_value(number as i32) {
             Some(known) => out.string(known.name()),
-            None => out.raw(number as i32),
+            None => out.value(number as i32),
         },
         (Kind::Double, WireValue::Fixed64(bytes)) => out.float(f64::from_le_bytes(bytes)),
-        (Kind::Fixed64, WireValue::Fixed64(bytes)) => out.raw(u64::from_le_bytes(bytes)),
-        (Kind::Sfixed64, WireValue::Fixed64(bytes)) => out.raw(i64::from_le_bytes(bytes)),
+        (Kind::Fixed64, WireValue::Fixed64(bytes)) => out.value(u64::from_le_bytes(bytes)),
+        (Kind::Sfixed64, WireValue::Fixed64(bytes)) => out.value(i64::from_le_bytes(bytes)),
         (Kind::Float, WireValue::Fixed32(bytes)) => out.float(f32::from_le_bytes(bytes)),
-        (Kind::Fixed32, WireValue::Fixed32(bytes)) => out.raw(u32::from_le_bytes(bytes)),
-        (Kind::Sfixed32, WireValue::Fixed32(bytes)) => out.raw(i32::from_le_bytes(bytes)),
+        (Kind::Fixed32, WireValue::Fixed32(bytes)) => out.value(u32::from_le_bytes(bytes)),
+        (Kind::Sfixed32, WireValue::Fixed32(bytes)) => out.value(i32::from_le_bytes(bytes)),
         (Kind::String, WireValue::Bytes(bytes)) => out.utf8(bytes),
         (Kind::Bytes, WireValue::Bytes(bytes)) => out.base64(bytes),
         _ => Err(WRONG_TYPE),

@@ -4,21 +4,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use odradek_client::error::ClientError;
 use odradek_operations::Client;
 use odradek_records::Record;
 use parking_lot::Mutex;
 
 use crate::internal::InternalTopic;
-use crate::registry::{RegistryClient, RegistryFailure, RegistryFinder, SchemaVersion};
+use crate::registry::{RegistryClient, RegistryFailure, RegistryFinder, SchemaVersion, if_present};
 use crate::{
     Content, ContentDecoder, ContentFormat, MissingSchema, OtherSchemas, RecordPart, RegistrySchemas, Schema,
     SchemaFile, SchemaFileError, SchemaFrame, SchemaId, SchemaLanguage, SchemaSource,
 };
 
-/// A reader stops requesting schemas after this many failures, or after `SCHEMAS_MAX` requests in total, because
-/// arbitrary binary data can look like any number of schema IDs.
+/// A reader stops requesting schemas after this many failures, because arbitrary binary data can look like any number
+/// of schema IDs.
 const FAILURES_MAX: usize = 32;
-const SCHEMAS_MAX: usize = 256;
+/// The size of the cache that readers share. Each reader also keeps the schemas that its own records name.
+const CACHED_SCHEMAS_MAX: usize = 256;
 /// How long a schema is cached. Entries must expire, because a recreated schema registry assigns its IDs to other
 /// schemas.
 const CACHE_AGE_MAX: Duration = Duration::from_secs(300);
@@ -53,7 +55,7 @@ impl SchemaStore {
 
     pub fn decoder(&self, topic: &str, part: RecordPart, format: ContentFormat) -> ContentDecoder {
         let schema = self.files.get(&(topic.to_owned(), part)).map(|(schema, _)| schema.clone());
-        ContentDecoder { part, format, schema, internal: InternalTopic::named(topic) }
+        ContentDecoder { part, format, schema, internal: InternalTopic::named(topic), ..Default::default() }
     }
 
     /// Returns true if there may be a schema with which to encode JSON for this topic: a schema file, or a schema
@@ -90,15 +92,29 @@ impl SchemaStore {
         }
         schemas.failures += usize::from(found.is_err());
         schemas.by_id.insert(id, found.map_err(|failure| failure.to_string().into()));
-        if schemas.failures >= FAILURES_MAX || schemas.by_id.len() >= SCHEMAS_MAX {
+        if schemas.failures >= FAILURES_MAX {
             schemas.others = OtherSchemas::TooMany;
         }
     }
 
+    /// Fetches a schema for decoding. Returns `None` if there is no schema registry, or if it lacks that ID.
+    pub async fn fetch(&self, id: SchemaId) -> Result<Option<Arc<Schema>>, ClientError> {
+        let Some(registry) = self.registry.find().await? else { return Ok(None) };
+        Ok(if_present(self.request(&registry, id).await)?)
+    }
+
     async fn request(&self, registry: &RegistryClient, id: SchemaId) -> Result<Arc<Schema>, RegistryFailure> {
-        let (schema, _) = compiled(registry, registry.by_id(id)).await?;
+        let request = async {
+            let mut found = registry.by_id(id).await?;
+            if found.text.language() == Some(SchemaLanguage::Json) {
+                // The data of a JSON Schema is already JSON, so decoding needs no references.
+                found.text.references.clear();
+            }
+            Ok::<_, RegistryFailure>(found)
+        };
+        let (schema, _) = compiled(registry, request).await?;
         let mut cache = self.cache.lock();
-        if cache.len() == SCHEMAS_MAX {
+        if cache.len() == CACHED_SCHEMAS_MAX {
             cache.clear();
         }
         cache.insert(id, (Instant::now(), schema.clone()));
@@ -130,11 +146,7 @@ pub(crate) async fn compiled(
     request: impl Future<Output = Result<SchemaVersion, RegistryFailure>>,
 ) -> Result<(Arc<Schema>, u32), RegistryFailure> {
     let with_references = async {
-        let mut found = request.await?;
-        if found.text.language() == Some(SchemaLanguage::Json) {
-            // The data of a JSON Schema is already JSON, so decoding needs no references.
-            found.text.references.clear();
-        }
+        let found = request.await?;
         Ok::<_, RegistryFailure>((registry.source(&found.text).await?, found.id))
     };
     let late =

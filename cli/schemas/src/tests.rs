@@ -1,5 +1,7 @@
 //! Decodes what the libraries encode, encodes it again, and feeds the decoders bombs and damaged data.
 
+mod round_trips;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -82,6 +84,54 @@ fn a_value_of_a_union_may_name_its_branch() {
         assert_eq!(schema.encode(json, None).unwrap(), bytes, "{json}");
     }
     assert_eq!(schema.encode(r#"{"string": true}"#, None).unwrap_err().to_string(), "$ must be a string");
+}
+
+#[test]
+fn a_value_that_fits_two_branches_must_name_one() {
+    let record = |name| json!({"type": "record", "name": name, "fields": [{"name": "sign", "type": "bytes"}]});
+    let date = json!({"type": "int", "logicalType": "date"});
+    let schema = avro(&json!([record("a.Paid"), record("a.Refunded"), "string", "bytes", date, "long"]).to_string());
+    let refunded = r#"{"@type":"a.Refunded","sign":"YQ=="}"#;
+    assert_eq!(schema.decode(b"\x02\x02a").as_deref(), Ok(refunded));
+    assert_eq!(schema.encode(refunded, None).unwrap(), b"\x02\x02a");
+    assert_eq!(schema.decode(b"\x06\x02a").as_deref(), Ok(r#""YQ==""#));
+    for (json, problem) in [
+        (r#"{"sign": ""}"#, r#"$ fits both a.Paid and a.Refunded; name its branch, as in {"@type": "a.Paid", …}"#),
+        (r#""YQ==""#, "$ fits both string and bytes"),
+        ("5", "$ fits both int and long"),
+        (r#"{"@type": "Payed", "sign": ""}"#, "$.@type must be one of a.Paid, a.Refunded"),
+        (r#"{"@type": "Paid", "sign": "", "sign": ""}"#, "$.sign must be given only once"),
+    ] {
+        let found = schema.encode(json, None).unwrap_err().to_string();
+        assert!(found.starts_with(problem), "{found}");
+    }
+}
+
+#[test]
+fn protobuf_accepts_its_json_mapping() {
+    let text = r#"syntax = "proto3"; import "google/protobuf/field_mask.proto"; import "google/protobuf/timestamp.proto";
+        message M { int64 big_id = 1; bytes b = 2; google.protobuf.FieldMask m = 3; google.protobuf.Timestamp at = 4;
+        oneof o { int32 x = 5; int32 y = 6; } map<bool, int32> flags = 7; }"#;
+    let schema = compile(SchemaLanguage::Protobuf, text, &[], None);
+    for (json, bytes) in [
+        (r#"{"b": "_w", "bigId": "5"}"#, &b"\x08\x05\x12\x01\xff"[..]),
+        (r#"{"big_id": 1e1, "at": null, "x": null, "y": 0}"#, b"\x08\x0a\x30\0"),
+        (r#"{"m": "a,b"}"#, b"\x1a\x06\x0a\x01a\x0a\x01b"),
+        (r#"{"at": "9999-12-31T23:59:59Z"}"#, b"\x22\x07\x08\xff\x82\xd1\xff\xaf\x07"),
+        (r#"{"flags": {"true": 1, "false": 0}}"#, b"\x3a\x04\x08\x01\x10\x01\x3a\x04\x08\0\x10\0"),
+    ] {
+        assert_eq!(schema.encode(json, None).unwrap(), bytes, "{json}");
+    }
+    for (json, problem) in [
+        (r#"{"x": 1, "y": 2}"#, "$.y must be the only value of its field or oneof"),
+        (r#"{"big_id": 1, "bigId": 2}"#, "$.big_id must be the only value"),
+        (r#"{"at": 1769860800}"#, "$.at must be a valid Timestamp"),
+        (r#"{"9": 1}"#, "$.9 is not a field of M"),
+        (r#"{"x": 1} 2"#, "trailing characters"),
+    ] {
+        let found = schema.encode(json, None).unwrap_err().to_string();
+        assert!(found.starts_with(problem), "{found}");
+    }
 }
 
 #[test]

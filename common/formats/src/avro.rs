@@ -37,6 +37,10 @@ pub enum AvroType {
     Record(AvroRecord),
     /// A date or a timestamp, with the length of its unit in nanoseconds.
     Time(i128, TimeStyle),
+    /// `time-millis`, which is an `int`.
+    TimeMillis,
+    /// `time-micros`, which is a `long`.
+    TimeMicros,
     UuidText,
     Uuid(BytesLayout),
     Decimal {
@@ -131,13 +135,33 @@ impl AvroType {
         if let Self::Union(branches) = self { branches } else { std::slice::from_ref(self) }
     }
 
+    /// Describes the logical type. Equal bytes mean different values in two types with different descriptions.
+    fn logical_name(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Time(_, TimeStyle::Date) => "date",
+            Self::Time(1, TimeStyle::Utc) => "timestamp-nanos",
+            Self::Time(1000, TimeStyle::Utc) => "timestamp-micros",
+            Self::Time(_, TimeStyle::Utc) => "timestamp-millis",
+            Self::Time(1, TimeStyle::Local) => "local-timestamp-nanos",
+            Self::Time(1000, TimeStyle::Local) => "local-timestamp-micros",
+            Self::Time(_, TimeStyle::Local) => "local-timestamp-millis",
+            Self::TimeMillis => "time-millis",
+            Self::TimeMicros => "time-micros",
+            Self::UuidText => "uuid as text",
+            Self::Uuid(_) => "uuid as bytes",
+            Self::Decimal { .. } => "decimal",
+            Self::BigDecimal => "big-decimal",
+            _ => return None,
+        })
+    }
+
     /// Returns the underlying kind. Resolve a `Named` type first, because it would be reported as `Null`.
     fn kind(&self) -> AvroKind {
         match self {
             Self::Null | Self::Named(_) => AvroKind::Null,
             Self::Boolean => AvroKind::Boolean,
-            Self::Int | Self::Time(_, TimeStyle::Date) => AvroKind::Int,
-            Self::Long | Self::Time(..) => AvroKind::Long,
+            Self::Int | Self::TimeMillis | Self::Time(_, TimeStyle::Date) => AvroKind::Int,
+            Self::Long | Self::TimeMicros | Self::Time(..) => AvroKind::Long,
             Self::Float => AvroKind::Float,
             Self::Double => AvroKind::Double,
             Self::String | Self::UuidText => AvroKind::String,
@@ -238,6 +262,7 @@ impl AvroSchema {
     }
 
     /// Returns the definition that a `Named` type refers to. Other types are returned unchanged.
+    #[inline]
     pub fn resolve<'s>(&'s self, mut schema: &'s AvroType) -> &'s AvroType {
         while let AvroType::Named(index) = schema {
             schema = &self.named[*index];
@@ -473,6 +498,8 @@ fn is_built_in(name: &str) -> bool {
 fn logical(json: &JsonValue, plain: &AvroType) -> Option<AvroType> {
     Some(match (json["logicalType"].as_str()?, plain) {
         ("date", AvroType::Int) => AvroType::Time(DAY_NANOSECONDS, TimeStyle::Date),
+        ("time-millis", AvroType::Int) => AvroType::TimeMillis,
+        ("time-micros", AvroType::Long) => AvroType::TimeMicros,
         ("timestamp-millis", AvroType::Long) => AvroType::Time(1_000_000, TimeStyle::Utc),
         ("timestamp-micros", AvroType::Long) => AvroType::Time(1000, TimeStyle::Utc),
         ("timestamp-nanos", AvroType::Long) => AvroType::Time(1, TimeStyle::Utc),

@@ -14,6 +14,7 @@ impl<'a> ByteInput<'a> {
         self.0.split_off(..length).ok_or(TRUNCATED)
     }
 
+    #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         self.take(N)?.try_into().map_err(|_| TRUNCATED)
     }
@@ -47,6 +48,7 @@ pub fn signed(number: u64) -> i64 {
     (number >> 1) as i64 ^ -((number & 1) as i64)
 }
 
+#[inline]
 pub fn write_zigzag(out: &mut Vec<u8>, number: i64) {
     prost::encoding::encode_varint((number << 1 ^ number >> 63) as u64, out);
 }

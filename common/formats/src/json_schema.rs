@@ -9,15 +9,20 @@ mod inclusion;
 mod references;
 mod sameness;
 mod structures;
+mod validation;
 
 use std::collections::BTreeSet;
 
 pub(crate) use self::inclusion::compare;
+pub use self::validation::{JsonValidator, JsonViolation};
 use crate::JsonValue;
 use crate::decimal::Decimal;
+use crate::json::JsonStyle;
 use crate::schema::SchemaFlaws;
 
 pub(crate) const RULES_MAX: usize = 100_000;
+/// The style that gives equal JSON values equal texts, except for numbers that `number_key` cannot normalise.
+const VALUE_STYLE: JsonStyle = JsonStyle { is_sorted: true, is_key: true };
 
 type RuleId = usize;
 /// The IDs of the built-in rules for the schemas `true`, `false` and `{"type": "string"}`.
@@ -210,8 +215,17 @@ pub(crate) struct JsonSchema {
 impl JsonSchema {
     /// Returns the number of distinct regular expressions, each of which a compatibility check may have to compile.
     pub fn pattern_count(&self) -> usize {
+        self.patterns().len()
+    }
+
+    fn patterns(&self) -> BTreeSet<&String> {
         let of_names = self.rules.iter().flat_map(|rule| rule.all(Keyword::PatternProperties)).map(|link| &link.name);
         let of_values = self.rules.iter().filter_map(|rule| rule.facts.pattern.as_ref());
-        BTreeSet::from_iter(of_names.chain(of_values)).len()
+        BTreeSet::from_iter(of_names.chain(of_values))
     }
+}
+
+/// Rewrites `\d` and `\w`, which match only ASCII in ECMAScript. Replacing them also keeps the automaton small.
+fn ascii_pattern(pattern: &str) -> String {
+    pattern.replace(r"\\", r"\x5c").replace(r"\d", "[0-9]").replace(r"\w", "[0-9A-Za-z_]")
 }

@@ -4,6 +4,7 @@
 //!   stores.
 //! - A [`CompatibilityLevel`] checks whether one schema can read all data of another, and names each field where it
 //!   cannot.
+//! - A [`JsonValidator`] checks data against a JSON Schema.
 //! - A [`SchemaFrame`] holds the schema ID that a key or value carries.
 //!
 //! Nothing here performs I/O or reads a clock. Every function is safe on arbitrary input: sizes, nesting and the steps
@@ -26,6 +27,7 @@ mod tests;
 pub use self::compatibility::{CompatibilityLevel, Direction, Incompatibility};
 pub use self::framing::{RecordPart, SchemaFrame, SchemaId};
 pub use self::json::JsonValue;
+pub use self::json_schema::{JsonValidator, JsonViolation};
 pub use self::protobuf::{ProtobufFile, declared_name, protobuf_imports};
 pub use self::schema::{ParsedSchema, SchemaError, SchemaLanguage, SchemaSource};
 

@@ -1,5 +1,6 @@
 //! `odradek schema`, and the registry in `produce`, `consume` and the console. The guide's page has the ordinary way.
 
+mod meaning;
 mod migration;
 
 use anyhow::{Result, ensure};

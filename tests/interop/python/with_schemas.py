@@ -30,7 +30,10 @@ IMPORTS = [
     "google/type/date.proto",
     "google/type/money.proto",
 ]
-NOTE = {"$schema": "http://json-schema.org/draft-07/schema#", "title": "Note", "type": "object"}
+NOTE = {"$schema": "http://json-schema.org/draft-07/schema#", "title": "Note", "type": "object", "required": ["text"]}
+AMOUNT = [{"name": "cents", "type": "long"}, {"name": "tags", "type": {"type": "map", "values": "string"}}]
+EVENTS = [{"type": "record", "name": name, "fields": AMOUNT} for name in ("Paid", "Refunded")]
+PAYMENT = {"type": "record", "name": "Payment", "fields": [{"name": "event", "type": EVENTS}]}
 USER = {"type": "record", "name": "User", "fields": [{"name": "name", "type": "string"}]}
 # Avro's specification forbids this namespace and the second name.
 LAX = {
@@ -88,6 +91,9 @@ def write(bootstrap: str, registry: Any, is_mock: bool) -> None:
     send("users", AvroSerializer(registry, json.dumps(USER), conf=BY_TOPIC), {"name": "Ada"}, IntegerSerializer(), 42)
     send("rows", AvroSerializer(registry, json.dumps(LAX), conf=BY_TOPIC), {"order_id": 7, "größe": "XL"})
     send("notes", JSONSerializer(json.dumps(NOTE), registry, conf=BY_TOPIC), {"text": "hi"})
+    send("blobs", AvroSerializer(registry, '"bytes"', conf=BY_TOPIC), b"paid")
+    refund = {"event": ("Refunded", {"cents": 5, "tags": {"z": "", "a": "Köln"}})}
+    send("refunds", AvroSerializer(registry, json.dumps(PAYMENT), conf=BY_TOPIC), refund)
     by_record = {"subject.name.strategy.type": "RECORD"}
     send("events", AvroSerializer(registry, json.dumps(USER), conf=by_record), {"name": "Eve"})
     if is_mock:
@@ -130,7 +136,7 @@ def read(bootstrap: str, registry: Any, topic: str) -> None:
         else:
             value = AvroDeserializer(registry, conf=BY_TOPIC)(record.value(), context)
         key = IntegerDeserializer()(record.key()) if topic == "users" else None
-        print(json.dumps([key, value], ensure_ascii=False, separators=(",", ":")))
+        print(json.dumps([key, value], ensure_ascii=False, separators=(",", ":"), default=bytes.decode))
     consumer.close()
 
 

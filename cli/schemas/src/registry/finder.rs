@@ -53,6 +53,12 @@ impl RegistryFinder {
         Ok(Self { client: client.clone(), origin, urls, found: Mutex::default() })
     }
 
+    /// Creates a finder for a cluster's own schema registry. It is for a second cluster, to which the environment
+    /// variables do not apply.
+    pub fn of_cluster(client: &Client) -> Self {
+        Self { client: client.clone(), origin: RegistryOrigin::Surroundings, urls: None, found: Mutex::default() }
+    }
+
     /// Returns a finder for the same schema registry that uses the credentials of another client.
     pub fn for_client(&self, client: &Client) -> Self {
         Self { client: client.clone(), origin: self.origin, urls: self.urls.clone(), found: Mutex::default() }

@@ -4,11 +4,14 @@
 //! The producer is idempotent if the target cluster supports that, so one run writes each record once. Records that
 //! share their source and target partitions keep their order.
 
+mod schemas;
+
 use std::time::Duration;
 
 use odradek_client::ClusterOptions;
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::TopicClient;
+use odradek_client::kafka::consumer::FetchedRecords;
 use odradek_client::kafka::placement::{KeyPlacement, PlacementEvidence};
 use odradek_client::kafka::producer::{Producer, ProducerRecord};
 use odradek_client::kafka::watcher::TopicWatcher;
@@ -22,6 +25,7 @@ use odradek_records::Record;
 use odradek_terminal::output;
 use serde::Serialize;
 
+use self::schemas::SchemaComparison;
 use super::consume::interrupt::Interrupt;
 use super::consume::reader::TopicReader;
 use super::consume::window::ReadWindow;
@@ -79,6 +83,10 @@ pub async fn run(context: &Context, command: TopicCopyArgs) -> Result<(), Client
     };
     let existing = existing.map_err(of_target)?;
 
+    let brokers = target_context.each_broker().await.map_err(of_target)?;
+    let is_same_cluster = brokers.cluster_id == reader.consumer.cluster.brokers.cluster_id;
+    let mut schemas = if is_same_cluster { None } else { SchemaComparison::new(context, target_context, &command)? };
+
     let mut summary = CopySummary {
         source: command.source.clone(),
         target: command.target.clone(),
@@ -89,12 +97,11 @@ pub async fn run(context: &Context, command: TopicCopyArgs) -> Result<(), Client
 
     let mut interrupt = Interrupt::default();
     if command.dry_run {
-        count(&mut reader, &mut summary).await?;
+        count(&mut reader, &mut schemas, &mut summary).await?;
     } else {
         let target = match existing {
             Some(target) => target,
             None => {
-                let brokers = target_context.each_broker().await.map_err(of_target)?;
                 let created = TopicClient::create_like(brokers, &command.target, &mut reader.consumer.cluster).await;
                 // An error with missing rights comes from reading the source's configs. Clear them, so that the remedy
                 // suggests the full grant for the source.
@@ -109,7 +116,7 @@ pub async fn run(context: &Context, command: TopicCopyArgs) -> Result<(), Client
             CopyWriter::new(context, &command, target, placement, &mut summary).await.map_err(of_target)?;
 
         interrupt = Interrupt::catch()?;
-        let copied = interrupt.or(writer.copy(&mut reader)).await;
+        let copied = interrupt.or(writer.copy(&mut reader, &mut schemas)).await;
         reader.progress.clear();
         writer.finish(copied.unwrap_or(Ok(()))).await.map_err(|failure| match failure {
             CopyFailure::Source(error) => error,
@@ -164,8 +171,24 @@ async fn placement(command: &TopicCopyArgs, source: &TopicClient, target: &Topic
     }
 }
 
-async fn count(reader: &mut TopicReader, summary: &mut CopySummary) -> Result<(), ClientError> {
-    while let Some(found) = reader.next().await? {
+/// Returns the next records, unless they would mean something else in the target.
+async fn next_records(
+    reader: &mut TopicReader,
+    schemas: &mut Option<SchemaComparison>,
+) -> Result<Option<Vec<FetchedRecords>>, ClientError> {
+    let found = reader.next().await?;
+    if let Some((schemas, found)) = schemas.as_mut().zip(found.as_ref()) {
+        schemas.check(found).await?;
+    }
+    Ok(found)
+}
+
+async fn count(
+    reader: &mut TopicReader,
+    schemas: &mut Option<SchemaComparison>,
+    summary: &mut CopySummary,
+) -> Result<(), ClientError> {
+    while let Some(found) = next_records(reader, schemas).await? {
         for record in found.into_iter().flat_map(|fetched| fetched.records) {
             summary.records += 1;
             summary.bytes += copy_of(record).size() as u64;
@@ -245,8 +268,12 @@ impl<'a> CopyWriter<'a> {
         })
     }
 
-    async fn copy(&mut self, reader: &mut TopicReader) -> Result<(), CopyFailure> {
-        while let Some(found) = reader.next().await.map_err(CopyFailure::Source)? {
+    async fn copy(
+        &mut self,
+        reader: &mut TopicReader,
+        schemas: &mut Option<SchemaComparison>,
+    ) -> Result<(), CopyFailure> {
+        while let Some(found) = next_records(reader, schemas).await.map_err(CopyFailure::Source)? {
             let partition_count = self.watcher.partition_count();
             self.producer.grow_to(partition_count);
             let is_alike = !self.repartitions && partition_count == reader.consumer.cluster.partitions.len();

@@ -4,6 +4,7 @@ mod charset;
 mod csv;
 mod encoding;
 mod lines;
+mod plain_json;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +20,7 @@ use odradek_client::kafka::producer::{
 };
 use odradek_client::kafka::watcher::TopicWatcher;
 use odradek_client::kafka::{TopicClient, no_partition};
-use odradek_client::text::json;
+use odradek_client::text::json::{self, ParsedLine};
 use odradek_terminal::output;
 use serde::Serialize;
 
@@ -78,7 +79,7 @@ pub async fn execute(context: &Context, command: ProduceArgs) -> Result<(), Clie
         return Err(no_partition(&topic, cluster.partitions.len(), wanted));
     }
 
-    let encoder = RecordEncoder::new(&command.encoding, store, &cluster).await?;
+    let encoder = RecordEncoder::new(context, &command, store, &cluster).await?;
     let settings = settings(&mut cluster, command.acks, command.compression, timeout).await;
     let watcher = TopicWatcher::start(&cluster);
     let expiry = RetentionWarning::new(&mut cluster, "--new-timestamps gives records the current time").await;
@@ -89,7 +90,7 @@ pub async fn execute(context: &Context, command: ProduceArgs) -> Result<(), Clie
         eprintln!("Each line becomes a record of {topic}. Ctrl-D ends the input.");
     }
     let mut summary = BTreeMap::new();
-    let writer = LineWriter { input, encoder: &encoder, router: &mut router };
+    let writer = LineWriter { input, encoder, router: &mut router };
     let outcome = write_all(context, writer, &watcher, expiry, &mut producer, &mut summary).await;
     router.warn_of_kept(producer.partitions().len(), REPARTITION);
     note(&mut summary, producer.take_written());
@@ -136,7 +137,7 @@ async fn sample_export(context: &Context, rounds: &mut LineRounds) -> KeySample 
 /// Adds the keys and partitions in these JSON lines to `sample`, and returns the lines' size in bytes.
 fn add_keys(sample: &mut KeySample, lines: &[Bytes]) -> usize {
     let records = lines.iter().filter_map(|line| json::read(line).ok());
-    let keys = records.filter_map(|(record, partition)| record.key.filter(|key| !key.is_empty()).zip(partition));
+    let keys = records.filter_map(|line| line.record.key.filter(|key| !key.is_empty()).zip(line.partition));
     for key in keys {
         if sample.len() == SAMPLE_KEYS_MAX {
             break;
@@ -234,7 +235,7 @@ async fn write_all(
         turns.next();
         for line in lines {
             line_number += 1;
-            if let Err(problem) = writer.append(producer, line, partitions.len(), turns.current()) {
+            if let Err(problem) = writer.append(producer, line, partitions.len(), turns.current()).await {
                 producer.flush().await?;
                 return Err(problem
                     .into_failure()
@@ -248,12 +249,12 @@ async fn write_all(
 /// Parses and encodes an input line, and appends the record to its partition.
 struct LineWriter<'a> {
     input: InputParser<'a>,
-    encoder: &'a RecordEncoder,
+    encoder: RecordEncoder<'a>,
     router: &'a mut KeyRouter,
 }
 
 impl LineWriter<'_> {
-    fn append(
+    async fn append(
         &mut self,
         producer: &mut Producer,
         line: Bytes,
@@ -265,8 +266,8 @@ impl LineWriter<'_> {
         if input.csv.is_none() && (is_filler(&line, command) || encoder.skips(&line)) {
             return Ok(());
         }
-        let Some((mut record, named)) = input.record(line)? else { return Ok(()) };
-        encoder.encode(&mut record)?;
+        let Some(ParsedLine { mut record, partition: named, encodings }) = input.record(line)? else { return Ok(()) };
+        encoder.encode(&mut record, encodings).await?;
 
         match (command.partition, named) {
             (Some(partition), _) => producer.append(partition, &record),
@@ -332,13 +333,13 @@ impl<'a> InputParser<'a> {
         Ok(Self { command, csv: csv.transpose()?, has_warned: false })
     }
 
-    /// Returns the record that `line` completes, if any, and its partition if the line names one.
-    fn record(&mut self, line: Bytes) -> Result<Option<(ProducerRecord, Option<i32>)>, ClientError> {
+    /// Returns the record that `line` completes, if any.
+    fn record(&mut self, line: Bytes) -> Result<Option<ParsedLine>, ClientError> {
         let command = self.command;
         let separator = command.key_separator.as_deref();
-        let (mut record, partition) = if let Some(rows) = &mut self.csv {
+        let mut parsed = if let Some(rows) = &mut self.csv {
             let Some((key, value)) = rows.push(&line)? else { return Ok(None) };
-            (self.with_nulls(Some(key), value), None)
+            self.with_nulls(Some(key), value)
         } else if command.format == ProduceFormat::Json {
             json::read(&line).map_err(|error| ClientError::failed(error.to_string()))?
         } else {
@@ -349,22 +350,23 @@ impl<'a> InputParser<'a> {
                 );
             }
             let (key, value) = split(line, separator)?;
-            (self.with_nulls(key, value), None)
+            self.with_nulls(key, value)
         };
 
-        record.key = record.key.or_else(|| command.key.clone());
+        let record = &mut parsed.record;
+        record.key = record.key.take().or_else(|| command.key.clone());
         if command.new_timestamps {
             record.timestamp = None;
         }
         let headers = command.header.iter();
         record.headers.extend(headers.map(|(name, value)| (name.clone().into(), Some(value.clone().into()))));
-        Ok(Some((record, partition)))
+        Ok(Some(parsed))
     }
 
-    fn with_nulls(&self, key: Option<Bytes>, value: Bytes) -> ProducerRecord {
+    fn with_nulls(&self, key: Option<Bytes>, value: Bytes) -> ParsedLine {
         let null = self.command.null_value.as_deref().map(str::as_bytes);
         let [key, value] = [key, Some(value)].map(|part| part.filter(|bytes| null != Some(bytes.as_ref())));
-        ProducerRecord { key, value, ..ProducerRecord::default() }
+        ParsedLine { record: ProducerRecord { key, value, ..ProducerRecord::default() }, ..ParsedLine::default() }
     }
 }
 

@@ -2,61 +2,47 @@
 //! them.
 //!
 //! UTF-8 data is written as a string (`"value": ...`), and other bytes as hexadecimal under another key (`"value_hex":
-//! ...`). JSON other than a string or null in a key, value or header is stored exactly as it was typed, because parsing
-//! would round its numbers and sort its fields.
-//!
-//! The output of `kcat -J` is accepted too: `payload` is the value, `ts` is the timestamp, and headers alternate
-//! between names and values.
+//! ...`). The line of such a record also has `"value": {"see": "value_hex"}`. Without it, a script that picks `value`
+//! would get null, and turn the record into a tombstone.
 
-use std::fmt;
+mod input;
+
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use odradek_common::time::Timestamp;
 use odradek_records::Record;
-use serde::de::{Error as _, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use serde_json::value::RawValue;
 
+pub use self::input::{JsonRecordError, ParsedLine, read};
 use super::time;
 use crate::kafka::producer::ProducerRecord;
 
-const EXAMPLE: &str = r#"it takes an object as {"key": "k", "value": "v", "headers": {"h": "x"}}"#;
-
-/// The reason why a JSON line is not a valid record. In the variants, `field` is "key" or "value".
-#[derive(Debug, thiserror::Error)]
-pub enum JsonRecordError {
-    #[error("{EXAMPLE}")]
-    NoObject,
-    #[error("{0}; {EXAMPLE}")]
-    Syntax(serde_json::Error),
-    #[error("there is no \"value\"; null makes a tombstone")]
-    NoValue,
-    #[error("the timestamp {0} is before 1970")]
-    BeforeEpoch(i64),
-    #[error("{0} is not a valid time; it takes seconds or milliseconds since 1970, or \"2026-01-31T12:00:00Z\"")]
-    NoTime(Box<RawValue>),
-    #[error("{field} and {field}_hex are both given")]
-    BothForms { field: &'static str },
-    #[error("{field}_hex is not hexadecimal")]
-    NoHex { field: &'static str },
-    #[error("{field}: {error}")]
-    NoText { field: &'static str, error: serde_json::Error },
+/// How a key or value was stored before it was decoded to text.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StoredEncoding {
+    /// The name of the format, such as `Avro` or `int32`.
+    pub format: String,
+    /// The Avro type, the Protobuf message, or the title of the JSON Schema.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema_id: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema_guid: Option<String>,
+    /// A hash of the schema, which is the same in every schema registry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
+    /// True if the text is a string without its quotes, even if it looks like JSON.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_string: bool,
 }
 
-#[derive(Serialize)]
-struct RecordLine<'a> {
-    topic: &'a str,
-    partition: i32,
-    offset: i64,
-    timestamp_ms: i64,
-    timestamp: Option<String>,
-    #[serde(flatten)]
-    key: JsonField,
-    #[serde(flatten)]
-    value: JsonField,
-    headers: Vec<JsonHeader>,
+/// The encodings of a record's key and value. A part that was not decoded has none.
+#[derive(Debug, Default, PartialEq)]
+pub struct RecordEncodings {
+    pub key: Option<StoredEncoding>,
+    pub value: Option<StoredEncoding>,
 }
 
 /// A record header in its JSON form.
@@ -109,19 +95,53 @@ impl Serialize for JsonField {
 }
 
 pub fn write(out: &mut impl Write, topic: &str, partition: i32, record: &Record) -> io::Result<()> {
+    write_decoded(out, topic, partition, record, &RecordEncodings::default())
+}
+
+/// Writes a record whose key and value have been decoded from `encodings`.
+pub fn write_decoded(
+    out: &mut impl Write,
+    topic: &str,
+    partition: i32,
+    record: &Record,
+    encodings: &RecordEncodings,
+) -> io::Result<()> {
     let timestamp = record.timestamp.0;
-    let line = RecordLine {
-        topic,
-        partition,
-        offset: record.offset.0,
-        timestamp_ms: timestamp,
-        timestamp: (timestamp >= 0).then(|| time::format(timestamp)),
-        key: JsonField::key(record.key.clone()),
-        value: JsonField::value(record.value.clone()),
-        headers: record.headers.iter().map(JsonHeader::new).collect(),
-    };
-    serde_json::to_writer(&mut *out, &line)?;
-    out.write_all(b"\n")
+    write_after(out, r#"{"topic":"#, topic)?;
+    write_after(out, r#","partition":"#, partition)?;
+    write_after(out, r#","offset":"#, record.offset.0)?;
+    write_after(out, r#","timestamp_ms":"#, timestamp)?;
+    write_after(out, r#","timestamp":"#, (timestamp >= 0).then(|| time::format(timestamp)))?;
+
+    for (name, bytes, encoding) in [("key", &record.key, &encodings.key), ("value", &record.value, &encodings.value)] {
+        out.write_all(b",\"")?;
+        out.write_all(name.as_bytes())?;
+        let bytes = bytes.as_deref();
+        match bytes.map(str::from_utf8).transpose() {
+            Ok(text) => write_after(out, "\":", text)?,
+            Err(_) => {
+                write!(out, r#"":{},"{name}_hex":"{}""#, hex_marker(name), hex::encode(bytes.unwrap_or_default()))?
+            }
+        }
+        if let Some(encoding) = encoding {
+            out.write_all(b",\"")?;
+            out.write_all(name.as_bytes())?;
+            write_after(out, "_encoding\":", encoding)?;
+        }
+    }
+
+    write_after(out, r#","headers":"#, Vec::from_iter(record.headers.iter().map(JsonHeader::new)))?;
+    out.write_all(b"}\n")
+}
+
+fn write_after(out: &mut impl Write, prefix: &str, value: impl Serialize) -> io::Result<()> {
+    out.write_all(prefix.as_bytes())?;
+    Ok(serde_json::to_writer(out, &value)?)
+}
+
+/// Returns the JSON that stands in for a binary key or value.
+fn hex_marker(field: &str) -> String {
+    format!(r#"{{"see":"{field}_hex"}}"#)
 }
 
 /// Returns the JSON line that `read` would parse into this record, without its timestamp. Returns `None` if the record
@@ -143,153 +163,16 @@ pub fn line_of(record: &ProducerRecord, bytes_max: usize) -> Option<String> {
     serde_json::to_string(&line).ok()
 }
 
-/// One JSON line of input. An absent `value` is distinguished from null, which is a tombstone.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct InputRecord {
-    #[serde(default)]
-    key: Option<Box<RawValue>>,
-    #[serde(default)]
-    key_hex: Option<String>,
-    #[serde(default, alias = "payload", deserialize_with = "present")]
-    value: Option<Box<RawValue>>,
-    #[serde(default)]
-    value_hex: Option<String>,
-    #[serde(default)]
-    headers: Option<InputHeaders>,
-    #[serde(default)]
-    partition: Option<i32>,
-    #[serde(default)]
-    timestamp_ms: Option<i64>,
-    #[serde(default, alias = "ts")]
-    timestamp: Option<Box<RawValue>>,
-    // These fields are accepted because `consume` and kcat print them, but they have no meaning for a new record.
-    #[serde(default, rename = "topic")]
-    _topic: Option<Value>,
-    #[serde(default, rename = "offset")]
-    _offset: Option<Value>,
-    #[serde(default, rename = "tstype")]
-    _timestamp_type: Option<Value>,
-    #[serde(default, rename = "broker")]
-    _broker: Option<Value>,
-}
-
-/// Headers parsed from a JSON list or object, in their original order. Names may repeat.
-#[derive(Default)]
-struct InputHeaders(Vec<InputHeader>);
-
-impl<'de> Deserialize<'de> for InputHeaders {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Self::default())
-    }
-}
-
-impl<'de> Visitor<'de> for InputHeaders {
-    type Value = Self;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("headers as an object or a list")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<Self, A::Error> {
-        while let Some(item) = list.next_element::<Box<RawValue>>()? {
-            self.0.push(match serde_json::from_str::<String>(item.get()) {
-                Ok(name) => {
-                    let unpaired = || A::Error::custom(format!("the header {name} has no value after it"));
-                    InputHeader { value: list.next_element()?.ok_or_else(unpaired)?, name, value_hex: None }
-                }
-                Err(_) => serde_json::from_str(item.get()).map_err(A::Error::custom)?,
-            });
-        }
-        Ok(self)
-    }
-
-    fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<Self, A::Error> {
-        while let Some((name, value)) = object.next_entry()? {
-            self.0.push(InputHeader { name, value, value_hex: None });
-        }
-        Ok(self)
-    }
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct InputHeader {
-    name: String,
-    #[serde(default)]
-    value: Option<Box<RawValue>>,
-    #[serde(default)]
-    value_hex: Option<String>,
-}
-
-fn present<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
-    Box::deserialize(deserializer).map(Some)
-}
-
-/// Parses a JSON line into a record, and its partition if the line specifies one.
-pub fn read(line: &[u8]) -> Result<(ProducerRecord, Option<i32>), JsonRecordError> {
-    // Require an object, because serde would also accept an array of the field values.
-    if !line.trim_ascii_start().starts_with(b"{") {
-        return Err(JsonRecordError::NoObject);
-    }
-    let input: InputRecord = serde_json::from_slice(line).map_err(JsonRecordError::Syntax)?;
-    if input.value.is_none() && input.value_hex.is_none() {
-        return Err(JsonRecordError::NoValue);
-    }
-
-    let timestamp = match (input.timestamp_ms, input.timestamp) {
-        (Some(milliseconds), _) => Some(milliseconds),
-        (None, None) => None,
-        (None, Some(given)) => {
-            let negative = given.get().parse().ok().filter(|number: &i64| *number < 0);
-            let milliseconds = negative.or_else(|| time::parse(given.get().trim_matches('"')));
-            Some(milliseconds.ok_or(JsonRecordError::NoTime(given))?)
-        }
-    };
-    if let Some(negative) = timestamp.filter(|timestamp| *timestamp < Timestamp::NONE.0) {
-        return Err(JsonRecordError::BeforeEpoch(negative));
-    }
-
-    let header = |header: InputHeader| Ok((Bytes::from(header.name), bytes("value", header.value, header.value_hex)?));
-    let headers =
-        input.headers.unwrap_or_default().0.into_iter().map(header).collect::<Result<_, JsonRecordError>>()?;
-    let record = ProducerRecord {
-        key: bytes("key", input.key, input.key_hex)?,
-        value: bytes("value", input.value, input.value_hex)?,
-        headers,
-        timestamp: timestamp.map(Timestamp),
-    };
-    Ok((record, input.partition))
-}
-
-/// Converts a JSON value or hexadecimal string to bytes. A JSON string yields its contents, null yields `None`, and any
-/// other value yields its JSON text.
-fn bytes(
-    field: &'static str,
-    value: Option<Box<RawValue>>,
-    hex: Option<String>,
-) -> Result<Option<Bytes>, JsonRecordError> {
-    match (value, hex) {
-        (Some(_), Some(_)) => Err(JsonRecordError::BothForms { field }),
-        (None, Some(hex)) => {
-            hex::decode(hex).map(|bytes| Some(bytes.into())).map_err(|_| JsonRecordError::NoHex { field })
-        }
-        (None, None) => Ok(None),
-        (Some(json), None) if json.get() == "null" => Ok(None),
-        (Some(json), None) if json.get().starts_with('"') => {
-            let text: String =
-                serde_json::from_str(json.get()).map_err(|error| JsonRecordError::NoText { field, error })?;
-            Ok(Some(text.into()))
-        }
-        (Some(json), None) => Ok(Some(Bytes::copy_from_slice(json.get().as_bytes()))),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use odradek_common::Offset;
+    use odradek_common::time::Timestamp;
 
     use super::*;
+
+    fn read(line: &[u8]) -> Result<(ProducerRecord, Option<i32>), JsonRecordError> {
+        super::read(line).map(|parsed| (parsed.record, parsed.partition))
+    }
 
     #[test]
     fn printed_records_can_be_read() {
@@ -308,7 +191,8 @@ mod tests {
         assert_eq!(
             String::from_utf8_lossy(&out),
             "{\"topic\":\"t\",\"partition\":3,\"offset\":7,\"timestamp_ms\":1763793600250,\
-             \"timestamp\":\"2025-11-22T06:40:00.250Z\",\"key\":\"k\",\"value_hex\":\"ff00\",\
+             \"timestamp\":\"2025-11-22T06:40:00.250Z\",\"key\":\"k\",\
+             \"value\":{\"see\":\"value_hex\"},\"value_hex\":\"ff00\",\
              \"headers\":[{\"name\":\"h\",\"value\":null},{\"name\":\"h\",\"value_hex\":\"80\"}]}\n"
         );
         let headers = record.headers.iter().map(|header| (header.key.clone(), header.value.clone())).collect();
@@ -349,7 +233,7 @@ mod tests {
             (r#"{"value": "", "timestamp": 1797602400.2504}"#, None, some(""), Some(1_797_602_400_250)),
             (r#"{"value": "", "timestamp_ms": 1797602400}"#, None, some(""), Some(1_797_602_400)),
             (r#"{"payload": null, "timestamp": null}"#, None, None, None),
-            (r#"{"value": "", "timestamp": 5, "timestamp_ms": 6}"#, None, some(""), Some(6)),
+            (r#"{"value": "", "timestamp": 6, "timestamp_ms": 6}"#, None, some(""), Some(6)),
         ] {
             let timestamp = timestamp.map(Timestamp);
             let expected = ProducerRecord { key, value, headers: Vec::new(), timestamp };
@@ -365,6 +249,10 @@ mod tests {
             (r#"{"key": "k"}"#, "tombstone"),
             (r#"{"value": "v", "vaule": 1}"#, "vaule"),
             (r#"{"value": "v", "value_hex": "00"}"#, "both"),
+            (r#"{"key": "k", "value": {"see": "value_hex"}, "headers": []}"#, "has lost value_hex"),
+            (r#"{"key": {"see": "key_hex"}, "value": "v"}"#, "has lost key_hex"),
+            (r#"{"value": "v", "timestamp": "2026-01-31T12:00:00Z", "timestamp_ms": 6}"#, "remove the one"),
+            (r#"{"value": null, "value_encoding": {"format": "Avro"}}"#, "if a tombstone is meant"),
             (r#"{"value": "v", "payload": "w"}"#, "duplicate"),
             (r#"{"value": "v", "headers": ["h"]}"#, "h has no value"),
             (r#"{"payload": null, "payload_error": "no schema"}"#, "payload_error"),

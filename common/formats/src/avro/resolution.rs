@@ -2,8 +2,8 @@
 //! specification.
 //!
 //! A reader picks a union's branch by kind and name, so no backtracking is needed, and each pair of types is compared
-//! once. A logical type counts as its underlying type, as in Apache's libraries. The exception is a decimal read as a
-//! decimal, which must keep its scale and must not lose precision.
+//! once. A logical type counts as its underlying type, as in Apache's libraries. The exception is one logical type
+//! read as another, which gives old data a new meaning. A decimal must also keep its scale and must not lose precision.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -83,7 +83,14 @@ impl<'a> Resolution<'a> {
                 ),
                 "keep the precision and the scale, and add a new field for other ones",
             ),
-            _ => {}
+            (read, written) => {
+                if let Some((read, written)) = read.logical_name().zip(written.logical_name())
+                    && read != written
+                {
+                    let problem = format_args!("{reader} reads {read}, and {writer} writes {written}");
+                    self.findings.add(path, problem, "keep the logical type, and add a new field for the other one");
+                }
+            }
         }
     }
 

@@ -6,16 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::references::{Documents, Located};
 use super::{
     ALL_KINDS, ANY, ARRAY, FALSE, FRACTION, Facts, JsonSchema, Keyword, Kinds, LIMITS, LowerBound, NOTHING, NULL,
-    OBJECT, POINT_ZERO, Rule, RuleId, STRING, TRUE, TYPES, WHOLE, reachable,
+    OBJECT, POINT_ZERO, Rule, RuleId, STRING, TRUE, TYPES, VALUE_STYLE, WHOLE, reachable,
 };
 use crate::compatibility::path_to;
 use crate::decimal::Decimal;
-use crate::json::{JsonStyle, JsonValue};
+use crate::json::JsonValue;
 use crate::schema::SchemaFlaws;
 use crate::{SchemaError, SchemaSource};
-
-/// The style that gives equal JSON values equal texts, except for numbers that `number_key` cannot normalise.
-const VALUE_STYLE: JsonStyle = JsonStyle { is_sorted: true, is_key: true };
 
 impl JsonSchema {
     /// Parses and compiles a schema. Fails as soon as it has more than `size_max` rules.

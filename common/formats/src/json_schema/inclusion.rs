@@ -15,7 +15,7 @@ use regex::{Regex, RegexBuilder};
 
 use super::{
     ALL_KINDS, ANY, ARRAY, FALSE, FRACTION, INTEGER, JsonSchema, Keyword, Kinds, LIMITS, Link, LowerBound, NOTHING,
-    NULL, NUMBER, OBJECT, POINT_ZERO, Rule, RuleId, STRING, TRUE, TYPES, WHOLE, reachable,
+    NULL, NUMBER, OBJECT, POINT_ZERO, Rule, RuleId, STRING, TRUE, TYPES, WHOLE, ascii_pattern, reachable,
 };
 use crate::compatibility::{Findings, Sides};
 use crate::decimal::Decimal;
@@ -430,11 +430,8 @@ impl<'a> Inclusion<'a> {
         if !self.findings.spend(1 + compiling + text.len() * (1 + pattern.len() / 16)) {
             return None;
         }
-        // In ECMAScript, `\d` and `\w` match only ASCII. Replacing them also keeps the automaton small.
-        let compile = || {
-            let ascii = pattern.replace(r"\\", r"\x5c").replace(r"\d", "[0-9]").replace(r"\w", "[0-9A-Za-z_]");
-            RegexBuilder::new(&ascii).size_limit(REGEX_BYTES_MAX).nest_limit(32).build().ok()
-        };
+        let compile =
+            || RegexBuilder::new(&ascii_pattern(pattern)).size_limit(REGEX_BYTES_MAX).nest_limit(32).build().ok();
         self.regexes.entry(pattern).or_insert_with(compile).as_ref().map(|regex| regex.is_match(text))
     }
 

@@ -197,6 +197,25 @@ fn verdicts_follow_the_rules_of_resolution() {
 }
 
 #[test]
+fn one_logical_type_is_not_read_as_another() {
+    let logical = |kind: &str, name: &str| avro(&json!(["null", {"type": kind, "logicalType": name}]).to_string());
+    let millis = logical("long", "timestamp-millis");
+    let expected = ["$: the new schema reads timestamp-micros, and the earlier schema writes timestamp-millis", "$: "];
+    check_verdicts(&millis, &logical("long", "timestamp-micros"), expected);
+    for [earlier, new] in [
+        [("long", "timestamp-millis"), ("long", "local-timestamp-millis")],
+        [("long", "local-timestamp-micros"), ("long", "local-timestamp-nanos")],
+        [("int", "time-millis"), ("long", "time-micros")],
+        [("int", "date"), ("long", "timestamp-millis")],
+        [("string", "uuid"), ("bytes", "uuid")],
+    ] {
+        check_verdicts(&logical(earlier.0, earlier.1), &logical(new.0, new.1), ["$: the new schema reads", "$: "]);
+    }
+    check_verdicts(&millis, &logical("long", "timestamp-millis"), ["", ""]);
+    check_verdicts(&avro(r#"["null", "long"]"#), &millis, ["", ""]);
+}
+
+#[test]
 fn a_change_in_a_reference_is_found() {
     let root = r#"["a.Paid", "a.Sent"]"#;
     let [earlier, new] = ["long", "int"].map(|id| {
@@ -290,7 +309,9 @@ fn apaches_library_gives_the_same_verdicts() {
         let ours = texts.each_ref().map(|text| avro(text));
         let theirs = texts.each_ref().map(|text| apache_avro::Schema::parse_str(text).expect("the library parses it"));
         for (reader, writer) in [(0, 1), (1, 0)] {
-            let found = CompatibilityLevel::Backward.check(&ours[reader], &ours[writer]);
+            let mut found = CompatibilityLevel::Backward.check(&ours[reader], &ours[writer]);
+            // The library ignores logical types.
+            found.retain(|finding| !finding.remedy.starts_with("keep the logical type"));
             let judged = SchemaCompatibility::can_read(&theirs[writer], &theirs[reader]);
             assert_eq!(
                 found.is_empty(),

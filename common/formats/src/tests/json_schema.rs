@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{check_refusal, check_verdicts, parse, valid};
 use crate::SchemaLanguage::Json;
-use crate::{CompatibilityLevel, ParsedSchema};
+use crate::{CompatibilityLevel, JsonValidator, ParsedSchema, SchemaSource};
 
 fn schema(json: &Value) -> ParsedSchema {
     valid(Json, &json.to_string(), &[])
@@ -17,6 +17,54 @@ fn the_stored_text_keeps_the_order_unless_it_is_normalised() {
     assert_eq!(schema.stored_text(true), r#"{"enum":[2,1],"maximum":1.50,"title":"Order"}"#);
     assert_eq!(schema.equality_key(false), valid(Json, &schema.stored_text(true), &[]).equality_key(false));
     assert_eq!(schema.record_name().as_deref(), Some("Order"));
+}
+
+#[test]
+fn data_is_validated() {
+    let either = json!([{"properties": {"a": true}, "required": ["a"]}, {"required": ["b"]}]);
+    for (schema, good, bad, problem) in [
+        (json!({"type": ["integer", "null"]}), "1.0", "1.5", "$ must have the type null or integer"),
+        (json!({"required": ["a"]}), "5", "{}", "$.a is missing"),
+        (
+            json!({"properties": {"a": {"items": {"minimum": 0}}}}),
+            r#"{"a":[0]}"#,
+            r#"{"a":[1,-1]}"#,
+            "$.a[1] is too small",
+        ),
+        (json!({"exclusiveMaximum": 9007199254740993_u64}), "9007199254740992", "9007199254740993", "$ is too large"),
+        (json!({"multipleOf": 0.01}), "59.90", "59.901", "$ is not a multiple"),
+        (json!({"maxLength": 4}), r#""K\u00f6ln""#, r#""Essen""#, "$ has the size 5, and its maxLength is 4"),
+        (json!({"pattern": r"^(?!0)\d+$"}), r#""10""#, r#""01""#, "$ must match the pattern"),
+        (json!({"enum": [1, "a"]}), "1.0", "2", r#"$ must be one of "a", 1"#),
+        (json!({"uniqueItems": true}), "[1,2]", "[1,1.0]", "$ must not have an item twice"),
+        (
+            json!({"patternProperties": {"^x": true}, "additionalProperties": false}),
+            r#"{"x":1}"#,
+            r#"{"y":1}"#,
+            "$.y is not",
+        ),
+        (json!({"oneOf": [{"minimum": 0}, {"maximum": 0}]}), "1", "0", "$ matches 2 of the 2 schemas of its oneOf"),
+        (json!({"not": {"const": 0}}), "1", "0", "$ matches a schema that"),
+        (json!({"if": {"type": "string"}, "else": {"minimum": 1}}), r#""""#, "0", "$ is too small"),
+        (json!({"dependentRequired": {"a": ["b"]}}), r#"{"b":1}"#, r#"{"a":1}"#, "$.b is missing"),
+        (json!({"propertyNames": {"maxLength": 1}}), r#"{"a":1}"#, r#"{"ab":1}"#, "$ has the name ab"),
+        (
+            json!({"prefixItems": [true], "contains": {"const": 2}, "unevaluatedItems": false}),
+            "[1,2]",
+            "[1,2,3]",
+            "$[2] is not",
+        ),
+        (json!({"anyOf": either, "unevaluatedProperties": false}), r#"{"a":1}"#, r#"{"b":1}"#, "$.b is not allowed"),
+        (json!({"items": {"$ref": "#"}, "type": "array"}), "[[[]]]", "[[1]]", "$[0][0] must have the type array"),
+        (json!({"items": {"not": {"$ref": "other.json"}}}), "[]", "[1]", "$ cannot be checked"),
+        (json!({"if": {"type": "null"}, "then": {"$ref": "#"}}), "1", "null", "$ cannot be checked"),
+    ] {
+        let source = SchemaSource { language: Json, text: schema.to_string(), references: Vec::new() };
+        let validator = JsonValidator::compile(&source).expect("it compiles");
+        let found = |json| validator.validate(json).err().map(|violation| violation.to_string());
+        assert_eq!(found(good), None, "{schema}");
+        assert!(found(bad).is_some_and(|found| found.starts_with(problem)), "{schema}: {:?}", found(bad));
+    }
 }
 
 #[test]

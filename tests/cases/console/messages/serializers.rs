@@ -19,13 +19,15 @@ use crate::commands::records::operator::Operator;
 const TIMEOUT: Duration = Duration::from_secs(240);
 const INVOICE: &str = r#"{"total":{"currency_code":"EUR","units":12,"nanos":0},"due":{"year":2026,"month":1,"day":31},"rate":{"value":"Ew==","precision":0,"scale":2}}"#;
 /// Each topic with the value that the serializers write.
-const VALUES: [(&str, &str); 6] = [
+const VALUES: [(&str, &str); 8] = [
     ("payments", r#"{"paid_by":"Ada"}"#),
     ("invoices", INVOICE),
     ("users", r#"{"name":"Ada"}"#),
     ("rows", r#"{"order_id":7,"größe":"XL"}"#),
     ("notes", r#"{"text":"hi"}"#),
     ("events", r#"{"name":"Eve"}"#),
+    ("blobs", "cGFpZA=="),
+    ("refunds", r#"{"event":{"@type":"Refunded","cents":5,"tags":{"z":"","a":"Köln"}}}"#),
 ];
 
 /// The registry serves what the serializers have registered with their client in memory.
@@ -41,6 +43,7 @@ fn records_of_confluents_serializers_are_decoded_and_encoded() {
         let operator = Operator::new(cluster.bootstrap())?;
         let console = Console::start(cluster, &["--schema-registry", &registry.url()])?;
         decode(&operator, &console, &registry.url())?;
+        exports_are_imported_exactly(&operator, &registry.url())?;
         ids_in_headers(cluster, &operator, &console, &registry.url())?;
         encode(cluster, &operator, &console, &registry.url())?;
         mistakes_are_refused(&operator, &registry.url())?;
@@ -102,6 +105,17 @@ fn decode(operator: &Operator, console: &Console, registry: &str) -> Result<()> 
     Ok(())
 }
 
+fn exports_are_imported_exactly(operator: &Operator, registry: &str) -> Result<()> {
+    let topics = VALUES.map(|(topic, _)| topic).join(" ");
+    let flag = format!("--schema-registry {registry}");
+    operator.create("imported", 1)?;
+    operator
+        .ok(&format!("odradek consume {topics} -e {flag} -o json | odradek produce imported --format json {flag}"))?;
+    let stored = |topics: &str| operator.ok(&format!("odradek consume {topics} -e --key-as hex --value-as hex -K :"));
+    ensure_eq!(stored("imported")?, stored(&topics)?);
+    Ok(())
+}
+
 fn ids_in_headers(cluster: &Cluster, operator: &Operator, console: &Console, registry: &str) -> Result<()> {
     let consume = format!("odradek consume --schema-registry {registry} -e");
     operator
@@ -125,6 +139,10 @@ fn encode(cluster: &Cluster, operator: &Operator, console: &Console, registry: &
     operator.ok(&format!(r#"echo '{{"order_id": 8}}' | {produce} rows"#))?;
     operator.ok(&format!(r#"echo '{{"text": "Cy"}}' | {produce} notes"#))?;
     operator.ok(&format!(r#"echo '{{"name": "Cy"}}' | {produce} events"#))?;
+    operator.ok(&format!("echo c2VudA== | {produce} blobs"))?;
+    ensure_eq!(script(&["read", cluster.bootstrap(), registry, "blobs"])?, "[null,\"paid\"]\n[null,\"sent\"]\n");
+    operator.mentions(&format!("echo '{{}}' | {produce} notes"), 1, "$.text is missing")?;
+    preview(console, "notes", &[("value", "{}")])?.expect("$.text is missing")?;
     // Nothing is chosen in the form.
     console.confirm(&preview(console, "users", &[("key", "8"), ("value", r#"{"name": "Di"}"#)])?, "")?;
     console.confirm(&preview(console, "payments", &[("value", r#"{"paid_by": "Di"}"#)])?, "")?;

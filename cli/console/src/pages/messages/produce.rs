@@ -89,7 +89,7 @@ impl Action for ProduceRecord {
                     (Field::text(v, "message", v.t("Protobuf message", "Protobuf 消息")).value(message))
                 }
                 label.field {
-                    span { (v.t("Take the value from a text file", "从文本文件读取值")) }
+                    span { (v.t("Take the value from a file", "从文件读取值")) }
                     input type="file" data-into="value";
                 }
             }
@@ -112,7 +112,9 @@ impl Action for ProduceRecord {
         let record = ProducerRecord { key, value, headers: headers(v)?, timestamp: None };
         let write = RecordWrite::plan(v, topic, "partition", None, record).await?;
 
-        let mut produce = write.command(v, &[]);
+        // The command refuses text for a topic with a schema unless it is told to store it.
+        let is_unexpected = value_schema.is_none() && !matches!(encodings.of(RecordPart::Value), Ok(None));
+        let mut produce = write.command(v, if is_unexpected { &["--value-as", "text"] } else { &[] });
         match json::line_of(&write.record, COMMAND_BYTES_MAX) {
             Some(line) => produce = format!("printf '%s\\n' {} | {produce}", quote(&line)),
             None => produce += " < record.jsonl",

@@ -59,7 +59,7 @@ fn key_flag(properties: &[(String, String)], switch: &str) -> Option<String> {
 /// Exits with the code of `odradek produce`. That runs as a child process, because Kafka's producer prints nothing and
 /// ends a line at any carriage return.
 pub fn produce(options: ClusterOptions, args: &TopicLinesArgs) -> Result<Infallible, ClientError> {
-    let words = ["produce".to_owned(), format!("--topic={}", args.topic)];
+    let words = ["produce".to_owned(), format!("--topic={}", args.topic), "--value-as=text".to_owned()];
     let words = command(&options, words.into_iter().chain(key_flag(&args.property, "parse.key")));
     let mut child =
         Command::new(std::env::current_exe()?).args(words).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;

@@ -192,6 +192,14 @@ pub struct TopicCopyArgs {
     /// Write to the cluster of this profile.
     #[arg(long, value_name = "PROFILE", conflicts_with = "to_bootstrap")]
     pub to_profile: Option<String>,
+    /// The schema registry of the source, for a copy to another cluster. Default: ODRADEK_SCHEMA_REGISTRY,
+    /// SCHEMA_REGISTRY, or the source cluster's own.
+    #[arg(long, value_name = "URL,...")]
+    pub schema_registry: Option<String>,
+    /// The schema registry of the other cluster, which must have the records' schemas under the same ids; '' turns
+    /// that check off. Default: that cluster's own.
+    #[arg(long, value_name = "URL,...")]
+    pub to_schema_registry: Option<String>,
     /// Count the records without creating or writing anything.
     #[arg(long, conflicts_with = "follow")]
     pub dry_run: bool,

@@ -4,7 +4,7 @@ use clap::{Args as ClapArgs, ValueEnum};
 use odradek_client::error::ClientError;
 use odradek_operations::Client;
 use odradek_schemas::registry::RegistryFinder;
-use odradek_schemas::{ContentFormat, RecordPart, SchemaFile, SchemaStore};
+use odradek_schemas::{ContentFormat, EncoderChoice, RecordPart, SchemaFile, SchemaStore};
 
 #[derive(Debug, ClapArgs)]
 pub struct SchemaArgs {
@@ -100,8 +100,8 @@ impl From<DecodedFormat> for ContentFormat {
 #[derive(Debug, ClapArgs)]
 #[command(next_help_heading = "Encoding")]
 pub struct EncodingArgs {
-    /// Encode keys and values in the topic's existing format: JSON with its schemas, and numbers as integer keys. Each
-    /// flag that names a schema or a registry implies it.
+    /// Encode keys and values in the topic's existing format: JSON with its schemas, and numbers as integer keys. Lines
+    /// of `consume --decode -o json` get their own formats back. Each flag that names a schema or a registry implies it.
     #[arg(long)]
     encode: bool,
     /// Encode the keys in this format, regardless of the topic's existing format.
@@ -124,6 +124,19 @@ impl EncodingArgs {
     /// Returns true if keys and values without an explicit format should be encoded like the topic's existing records.
     pub fn follows_topic(&self) -> bool {
         self.encode || self.schemas.is_given() || self.subject.is_some() || self.message.is_some()
+    }
+
+    pub fn format_of(&self, part: RecordPart) -> Option<EncodedFormat> {
+        if part == RecordPart::Key { self.key_as } else { self.value_as }
+    }
+
+    pub fn choice_for(&self, part: RecordPart) -> EncoderChoice<'_> {
+        match part {
+            RecordPart::Key => EncoderChoice::default(),
+            RecordPart::Value => {
+                EncoderChoice { subject: self.subject.as_deref(), message: self.message.as_deref(), id_of_file: None }
+            }
+        }
     }
 }
 

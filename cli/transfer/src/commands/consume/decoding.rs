@@ -1,20 +1,23 @@
-//! `consume --decode`: replaces keys and values with their readable text, before the filters and the printer see them.
+//! `consume --decode`: turns keys and values into readable text for the filters and the printer.
+//!
+//! A reader keeps records as they are stored. Filters see decoded copies, and only the records that are printed are
+//! replaced, so that an export can say how each was stored.
 //!
 //! A key or value that cannot be decoded keeps its bytes, and is reported. An unreachable or unusable schema registry
 //! ends the command, because a group member would otherwise commit records that it could not show.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::consumer::FetchedRecords;
+use odradek_client::text::json::{RecordEncodings, StoredEncoding};
 use odradek_operations::Client;
 use odradek_records::Record;
 use odradek_schemas::{
-    ContentDecoder, ContentFormat, DecodeProblem, OtherSchemas, RecordPart, RegistrySchemas, SchemaStore,
+    ContentDecoder, ContentFormat, DecodeProblem, OtherSchemas, RecordPart, RegistrySchemas, SchemaStore, UnionStyle,
 };
-use odradek_terminal::output;
+use odradek_terminal::output::{self, OutputFormat};
 
 use crate::args::records::{DecodedFormat, DecodingArgs, FilterArgs};
 
@@ -32,9 +35,6 @@ pub struct RecordDecoder {
     /// True if a filter is active. Undecoded records are then reported even if they are not printed, because the filter
     /// may have missed them.
     is_filtered: bool,
-    /// Decoding problems by partition and offset, held back until it is known whether `--max-messages` or `--tail`
-    /// includes their records.
-    pending: BTreeMap<(i32, i64), (RecordPart, DecodeProblem)>,
     /// The number of records that have been reported as not decoded.
     pub undecoded: u64,
 }
@@ -67,60 +67,86 @@ impl RecordDecoder {
             schemas: store.none_yet(),
             schemas_since: Instant::now(),
             is_filtered: !filter.is_empty(),
-            pending: BTreeMap::new(),
             undecoded: 0,
             store,
         }))
     }
 
-    pub async fn decode(&mut self, fetched: &mut FetchedRecords) -> Result<(), ClientError> {
-        if self.schemas_since.elapsed() >= RETRY_INTERVAL {
-            self.schemas = self.store.none_yet();
-            self.schemas_since = Instant::now();
+    /// Keeps the records whose decoded form satisfies the filters, which `matches` applies.
+    pub async fn retain(
+        &mut self,
+        fetched: &mut FetchedRecords,
+        mut matches: impl FnMut(&Record) -> bool,
+    ) -> Result<(), ClientError> {
+        if !self.is_filtered {
+            return Ok(());
         }
-        for record in &mut fetched.records {
-            let Some((part, problem)) = self.replace_contents(record).await? else { continue };
-            if self.is_filtered {
-                self.report(fetched.partition, record.offset.0, part, &problem);
-            } else {
-                self.pending.insert((fetched.partition, record.offset.0), (part, problem));
+        self.begin_round(UnionStyle::Readable);
+        for record in std::mem::take(&mut fetched.records) {
+            if matches(&self.decoded(&record, fetched.partition, record.offset.0).await?) {
+                fetched.records.push(record);
             }
         }
         Ok(())
     }
 
+    /// Replaces keys and values with their text, to be printed in `format`. For JSON, returns how each record was
+    /// stored.
+    pub async fn decode(
+        &mut self,
+        found: &mut [FetchedRecords],
+        format: OutputFormat,
+    ) -> Result<Vec<RecordEncodings>, ClientError> {
+        let is_export = format == OutputFormat::Json;
+        self.begin_round(if is_export { UnionStyle::Exact } else { UnionStyle::Readable });
+        let mut encodings = Vec::new();
+        for fetched in found {
+            for record in &mut fetched.records {
+                let (stored, problem) = self.replace_contents(record).await?;
+                if is_export {
+                    encodings.push(stored);
+                }
+                // `retain` has reported the problems of filtered records.
+                if !self.is_filtered
+                    && let Some((part, problem)) = problem
+                {
+                    self.report(fetched.partition, record.offset.0, part, &problem);
+                }
+            }
+        }
+        Ok(encodings)
+    }
+
     /// Returns a decoded copy of `record`. A problem is reported immediately, with `partition` and `offset`.
     pub async fn decoded(&mut self, record: &Record, partition: i32, offset: i64) -> Result<Record, ClientError> {
         let mut record = record.clone();
-        if let Some((part, problem)) = self.replace_contents(&mut record).await? {
+        if let (_, Some((part, problem))) = self.replace_contents(&mut record).await? {
             self.report(partition, offset, part, &problem);
         }
         Ok(record)
     }
 
+    fn begin_round(&mut self, unions: UnionStyle) {
+        self.key.unions = unions;
+        self.value.unions = unions;
+        if self.schemas_since.elapsed() >= RETRY_INTERVAL {
+            self.schemas = self.store.none_yet();
+            self.schemas_since = Instant::now();
+        }
+    }
+
     async fn replace_contents(
         &mut self,
         record: &mut Record,
-    ) -> Result<Option<(RecordPart, DecodeProblem)>, ClientError> {
-        let (value, value_problem) = readable(&self.store, &self.value, record, &mut self.schemas).await;
-        let (key, key_problem) = readable(&self.store, &self.key, record, &mut self.schemas).await;
+    ) -> Result<(RecordEncodings, Option<(RecordPart, DecodeProblem)>), ClientError> {
+        let value = readable(&self.store, &self.value, record, &mut self.schemas).await;
+        let key = readable(&self.store, &self.key, record, &mut self.schemas).await;
         if let OtherSchemas::Unusable(reason) = &self.schemas.others {
             return Err(ClientError::failed(format!("the schema registry is unavailable: {reason}")));
         }
-        record.key = key.or(record.key.take());
-        record.value = value.or(record.value.take());
-        Ok(value_problem.or(key_problem))
-    }
-
-    /// Reports the pending problems of the records in `found`, and discards all other pending problems.
-    pub fn report_among(&mut self, found: &[FetchedRecords]) {
-        let pending = std::mem::take(&mut self.pending);
-        for fetched in found {
-            let places = (fetched.partition, fetched.offsets.start)..(fetched.partition, fetched.offsets.end);
-            for ((partition, offset), (part, problem)) in pending.range(places) {
-                self.report(*partition, *offset, *part, problem);
-            }
-        }
+        record.key = key.text.or(record.key.take());
+        record.value = value.text.or(record.value.take());
+        Ok((RecordEncodings { key: key.encoding, value: value.encoding }, value.problem.or(key.problem)))
     }
 
     fn report(&mut self, partition: i32, offset: i64, part: RecordPart, problem: &DecodeProblem) {
@@ -144,21 +170,32 @@ impl RecordDecoder {
     }
 }
 
-/// Decodes a key or value. Returns its text if that differs from its bytes, and the problem if it could not be decoded.
+#[derive(Default)]
+struct ReadablePart {
+    /// `None` if the part keeps its bytes.
+    text: Option<Bytes>,
+    /// Set only for an export.
+    encoding: Option<StoredEncoding>,
+    problem: Option<(RecordPart, DecodeProblem)>,
+}
+
 async fn readable(
     store: &SchemaStore,
     decoder: &ContentDecoder,
     record: &Record,
     schemas: &mut RegistrySchemas,
-) -> (Option<Bytes>, Option<(RecordPart, DecodeProblem)>) {
-    let Some(content) = store.decode(decoder, record, schemas).await else { return (None, None) };
-    let text = if decoder.format == ContentFormat::Bytes {
-        let digits = content.raw.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        Some(digits.map(|digit| b"0123456789abcdef"[usize::from(digit)]).collect())
-    } else {
-        content.is_decoded().then(|| Bytes::copy_from_slice(content.readable()))
-    };
-    (text, content.problem.map(|problem| (decoder.part, problem)))
+) -> ReadablePart {
+    let Some(mut content) = store.decode(decoder, record, schemas).await else { return ReadablePart::default() };
+    if decoder.format == ContentFormat::Bytes {
+        let encoding = StoredEncoding { format: ContentFormat::Bytes.name().to_owned(), ..Default::default() };
+        return ReadablePart { text: Some(hex::encode(content.raw).into()), encoding: Some(encoding), problem: None };
+    }
+    let is_export = decoder.unions == UnionStyle::Exact;
+    ReadablePart {
+        encoding: if is_export { decoder.stored_encoding(&content, record, schemas) } else { None },
+        problem: content.problem.take().map(|problem| (decoder.part, problem)),
+        text: content.into_decoded().map(Bytes::from),
+    }
 }
 
 /// Fails if any record was not decoded. It is called after all output, so that a script does not mistake raw bytes for

@@ -5,11 +5,12 @@ use std::io::{self, IsTerminal, Write};
 
 use odradek_client::error::ClientError;
 use odradek_client::kafka::consumer::FetchedRecords;
-use odradek_client::text::json;
+use odradek_client::text::json::{self, RecordEncodings};
 use odradek_records::Record;
 use odradek_terminal::output::{self, OutputFormat};
 use serde_json::json;
 
+use super::decoding::RecordDecoder;
 use crate::args::ConsumeArgs;
 use crate::template::{ContentStyle, Template};
 
@@ -50,14 +51,32 @@ impl RecordPrinter {
         self.counts.is_none()
     }
 
-    /// Prints or counts the records. Standard output is flushed before this returns, so their offsets may then be
+    /// Decodes and prints, or counts, the records. Standard output is flushed before this returns, so their offsets may then be
     /// committed.
-    pub fn print(&mut self, topic: &str, found: &[FetchedRecords]) -> io::Result<()> {
+    pub async fn print(
+        &mut self,
+        topic: &str,
+        found: &mut [FetchedRecords],
+        decoder: Option<&mut RecordDecoder>,
+    ) -> Result<(), ClientError> {
+        let encodings = match decoder {
+            Some(decoder) => decoder.decode(found, self.format).await?,
+            None => Vec::new(),
+        };
+        Ok(self.write_all(topic, found, &encodings)?)
+    }
+
+    /// `encodings` has one entry for each record, or none.
+    fn write_all(&mut self, topic: &str, found: &[FetchedRecords], encodings: &[RecordEncodings]) -> io::Result<()> {
+        let undecoded = RecordEncodings::default();
+        let mut encodings = encodings.iter();
         let mut out = io::BufWriter::with_capacity(BUFFER_BYTES, io::stdout().lock());
         for FetchedRecords { partition, records, .. } in found {
             match &mut self.counts {
                 Some(counts) => *counts.entry((topic.to_owned(), *partition)).or_default() += records.len(),
-                None => records.iter().try_for_each(|record| self.write(&mut out, topic, *partition, record))?,
+                None => records.iter().try_for_each(|record| {
+                    self.write(&mut out, topic, *partition, record, encodings.next().unwrap_or(&undecoded))
+                })?,
             }
         }
         out.flush()
@@ -81,10 +100,17 @@ impl RecordPrinter {
         output::print(self.format, &report, |_| total.to_string())
     }
 
-    fn write(&self, out: &mut impl Write, topic: &str, partition: i32, record: &Record) -> io::Result<()> {
+    fn write(
+        &self,
+        out: &mut impl Write,
+        topic: &str,
+        partition: i32,
+        record: &Record,
+        encodings: &RecordEncodings,
+    ) -> io::Result<()> {
         match self.format {
             OutputFormat::Text => self.template.write(out, (topic, partition), record, &self.style),
-            OutputFormat::Json => json::write(out, topic, partition, record),
+            OutputFormat::Json => json::write_decoded(out, topic, partition, record, encodings),
             OutputFormat::Tsv => {
                 let key = self.cell(record.key.as_deref());
                 let value = self.cell(record.value.as_deref());

@@ -176,9 +176,6 @@ impl TopicReader {
             *records_left -= fetched.records.len() as u64;
             self.progress.matches += fetched.records.len() as u64;
         }
-        if let Some(decoder) = &mut self.decoder {
-            decoder.report_among(&found);
-        }
         found
     }
 
@@ -268,14 +265,14 @@ impl TopicReader {
         Ok(search.finish())
     }
 
-    /// Keeps the records that have the window's times and match the filters, and decodes them.
+    /// Keeps the records that have the window's times and match the filters.
     async fn select(&mut self, fetched: &mut FetchedRecords) -> Result<(), ClientError> {
         // For a group, `--from` only stands in for a missing offset.
         let from = if self.resumed.is_some() { StartPosition::Earliest } else { self.window.from };
         let window = ReadWindow { from, ..self.window };
         fetched.records.retain(|record| window.has_time(record.timestamp.0));
         if let Some(decoder) = &mut self.decoder {
-            decoder.decode(fetched).await?;
+            return decoder.retain(fetched, |record| self.filter.matches(record)).await;
         }
         fetched.records.retain(|record| self.filter.matches(record));
         Ok(())

@@ -117,11 +117,8 @@ impl ShareWorker {
         let mut delivery = self.consumer.fetch(records_max).await?;
         let mut count = 0;
         for DeliveredRecords { topic, fetched, .. } in &mut delivery.partitions {
-            if let Some(decoder) = self.decoders.get_mut(topic) {
-                decoder.decode(fetched).await?;
-                decoder.report_among(slice::from_ref(fetched));
-            }
-            self.printer.print(topic, slice::from_ref(fetched))?;
+            let decoder = self.decoders.get_mut(topic);
+            self.printer.print(topic, slice::from_mut(fetched), decoder).await?;
             count += fetched.records.len();
         }
         self.printed += count as u64;

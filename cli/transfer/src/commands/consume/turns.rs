@@ -68,13 +68,14 @@ impl ReaderTurns<'_> {
                 continue;
             };
 
-            let found = reader.limit_to(&mut self.records_left, found);
+            let mut found = reader.limit_to(&mut self.records_left, found);
             let has_records = found.iter().any(|fetched| !fetched.records.is_empty());
             if self.printer.writes_records() && has_records {
                 reader.progress.yield_to_output();
             }
             let began = Instant::now();
-            self.printer.print(reader.topic(), &found)?;
+            let topic = &reader.consumer.cluster.topic;
+            self.printer.print(topic, &mut found, reader.decoder.as_mut()).await?;
             stalls += u64::from(began.elapsed() >= STALL_MIN);
 
             if let Some(membership) = &mut self.membership {

@@ -1,27 +1,41 @@
 //! `produce --encode`: turns the text of keys and values into the bytes that the topic's consumers expect.
+//!
+//! A line of an export says how its key and value were stored, and they are encoded in that way again. Other text is
+//! encoded like the topic's records.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::TopicClient;
 use odradek_client::kafka::producer::ProducerRecord;
+use odradek_client::text::json::{RecordEncodings, StoredEncoding};
 use odradek_operations::Client;
 use odradek_records::Record;
-use odradek_schemas::{ContentEncoder, EncoderChoice, EncoderError, RecordPart, SchemaStore};
+use odradek_schemas::{
+    ContentEncoder, ContentFormat, EncoderChoice, EncoderError, RecordPart, SchemaFrame, SchemaStore,
+};
 use odradek_terminal::output::{self, quote};
 
-use crate::args::ProduceArgs;
+use super::plain_json::PlainJsonGuard;
 use crate::args::records::{EncodedFormat, EncodingArgs};
+use crate::args::{ProduceArgs, ProduceFormat};
 
-/// Encodes the key and the value of each record. The default encoder leaves both unchanged.
-#[derive(Default)]
-pub struct RecordEncoder {
+/// Encodes the key and the value of each record. Without any flag, it leaves both unchanged.
+pub struct RecordEncoder<'a> {
+    command: &'a ProduceArgs,
+    store: Option<SchemaStore>,
     key: PartEncoder,
     value: PartEncoder,
+    /// The encoders for the encodings that lines have named.
+    exported: BTreeMap<(RecordPart, StoredEncoding), PartEncoder>,
+    /// The error for a line that names no encoding, if the topic has no schema either.
+    no_schema: Option<ClientError>,
+    /// `None` if the user has chosen a format for the values, or once the guard has passed.
+    guard: Option<PlainJsonGuard>,
 }
 
-#[derive(Default)]
 enum PartEncoder {
-    #[default]
     Text,
     Hexadecimal,
     Content(ContentEncoder),
@@ -34,13 +48,26 @@ pub fn open_store(client: &Client, command: &ProduceArgs) -> Result<Option<Schem
     is_on.then(|| args.schemas.store(client, command.topic())).transpose()
 }
 
-impl RecordEncoder {
+impl<'a> RecordEncoder<'a> {
     pub async fn new(
-        args: &EncodingArgs,
+        client: &Client,
+        command: &'a ProduceArgs,
         store: Option<SchemaStore>,
         cluster: &TopicClient,
     ) -> Result<Self, ClientError> {
-        let Some(store) = store else { return Ok(Self::default()) };
+        let args = &command.encoding;
+        let is_unspecified = !args.follows_topic() && args.value_as.is_none();
+        let plain = Self {
+            command,
+            store: None,
+            key: PartEncoder::Text,
+            value: PartEncoder::Text,
+            exported: BTreeMap::new(),
+            no_schema: None,
+            guard: is_unspecified.then(|| PlainJsonGuard::new(client, cluster)),
+        };
+        let Some(store) = store else { return Ok(plain) };
+
         let topic = &cluster.topic;
         let wants_schema = [args.key_as, args.value_as].contains(&Some(EncodedFormat::Schema));
         let recent = if args.follows_topic() || wants_schema { cluster.recent_records().await } else { Vec::new() };
@@ -51,10 +78,13 @@ impl RecordEncoder {
         // JSON.
         let has_key_encoder = matches!(key, PartEncoder::Content(_)) && args.key_as.is_none();
         let expects_schema = args.message.is_some() || args.follows_topic() && !has_key_encoder;
-        if expects_schema && args.value_as.is_none() && matches!(value, PartEncoder::Text) {
-            return Err(no_schema(&store, topic, RecordPart::Value).await);
+        let lacks_schema = expects_schema && args.value_as.is_none() && matches!(value, PartEncoder::Text);
+        let no_schema = if lacks_schema { Some(no_schema(&store, topic, RecordPart::Value).await) } else { None };
+        match no_schema {
+            // Only JSON lines can name their own schemas.
+            Some(error) if command.format != ProduceFormat::Json => Err(error),
+            no_schema => Ok(Self { store: Some(store), key, value, no_schema, ..plain }),
         }
-        Ok(Self { key, value })
     }
 
     /// Returns true if `line` is blank and values are encoded with a schema or as numbers. A blank line is neither JSON
@@ -63,32 +93,101 @@ impl RecordEncoder {
         matches!(self.value, PartEncoder::Content(_)) && line.trim_ascii().is_empty()
     }
 
-    pub fn encode(&self, record: &mut ProducerRecord) -> Result<(), ClientError> {
-        let parts =
-            [(RecordPart::Key, &self.key, &mut record.key), (RecordPart::Value, &self.value, &mut record.value)];
-        for (part, encoder, content) in parts {
+    pub async fn encode(&mut self, record: &mut ProducerRecord, encodings: RecordEncodings) -> Result<(), ClientError> {
+        if let Some(error) = &self.no_schema
+            && record.value.is_some()
+            && encodings == RecordEncodings::default()
+        {
+            return Err(error.clone());
+        }
+
+        let parts = [
+            (RecordPart::Key, &mut record.key, encodings.key),
+            (RecordPart::Value, &mut record.value, encodings.value),
+        ];
+        for (part, content, encoding) in parts {
             let Some(text) = content else { continue };
-            let invalid =
-                |reason: &str| ClientError::failed(format!("the {} cannot be encoded: {reason}", part.name()));
-            match encoder {
-                PartEncoder::Text => {}
-                PartEncoder::Hexadecimal => {
-                    let bytes = hex::decode(text.trim_ascii()).map(Bytes::from);
-                    *text = bytes.map_err(|_| invalid("it takes two hexadecimal digits for each byte, as 00ff"))?;
+            let invalid = |reason: &str| format!("the {} cannot be encoded: {reason}", part.name());
+            let (encoder, exported) = match encoding {
+                Some(encoding) if !self.has_fixed_format(part) => {
+                    let wanted = (part, encoding);
+                    if !self.exported.contains_key(&wanted) {
+                        let encoder = Box::pin(self.encoder_for(part, &wanted.1)).await;
+                        self.exported.insert(wanted.clone(), encoder.map_err(|error| error.reworded(invalid))?);
+                    }
+                    (&self.exported[&wanted], Some(wanted.1))
                 }
-                PartEncoder::Content(encoder) => {
-                    *text = Bytes::from(encoder.encode(text).map_err(|error| invalid(&error.to_string()))?);
-                    // Drop the old schema ID header, which an export from `consume --decode` contains. Consumers would
-                    // prefer it to the new ID.
-                    record.headers.retain(|(name, _)| name != part.id_header());
-                }
+                _ => (self.usual(part), None),
+            };
+
+            *text = encoder.encode(text, exported.as_ref()).map_err(|error| error.reworded(invalid))?;
+            if matches!(encoder, PartEncoder::Content(_)) {
+                // Drop the old schema ID header, which an export from `consume --decode` contains. Consumers would
+                // prefer it to the new ID.
+                record.headers.retain(|(name, _)| name != part.id_header());
             }
         }
+
+        if self.guard.is_some()
+            && PlainJsonGuard::applies_to(record)
+            && let Some(guard) = self.guard.take()
+        {
+            Box::pin(guard.check()).await?;
+        }
         Ok(())
+    }
+
+    fn usual(&self, part: RecordPart) -> &PartEncoder {
+        if part == RecordPart::Key { &self.key } else { &self.value }
+    }
+
+    /// Returns true if a flag names a format without a schema, which overrides the encoding of an export.
+    fn has_fixed_format(&self, part: RecordPart) -> bool {
+        self.command.encoding.format_of(part).is_some_and(|format| format != EncodedFormat::Schema)
+    }
+
+    async fn encoder_for(&self, part: RecordPart, encoding: &StoredEncoding) -> Result<PartEncoder, ClientError> {
+        let args = &self.command.encoding;
+        let store = match &self.store {
+            Some(store) if args.follows_topic() || args.format_of(part).is_some() => store,
+            _ => {
+                return Err(ClientError::failed(format!(
+                    "it was decoded from {:.40}; add --encode, or --{}-as text to store its text",
+                    encoding.format,
+                    part.name()
+                )));
+            }
+        };
+        if encoding.format == ContentFormat::Bytes.name() {
+            return Ok(PartEncoder::Hexadecimal);
+        }
+
+        let usual = if let PartEncoder::Content(encoder) = self.usual(part) { Some(encoder) } else { None };
+        let encoder = store.encoder_for(self.command.topic(), part, encoding, args.choice_for(part), usual).await?;
+        Ok(PartEncoder::Content(encoder))
     }
 }
 
 impl PartEncoder {
+    /// Encodes `text`, which was decoded from `exported` if that is given.
+    fn encode(&self, text: &Bytes, exported: Option<&StoredEncoding>) -> Result<Bytes, ClientError> {
+        let encoded = match (self, exported) {
+            (Self::Text, _) => return Ok(text.clone()),
+            (Self::Hexadecimal, _) => {
+                let bytes = hex::decode(text.trim_ascii()).map(Bytes::from);
+                return bytes
+                    .map_err(|_| ClientError::failed("it takes two hexadecimal digits for each byte, as 00ff"));
+            }
+            (Self::Content(encoder), Some(exported)) => encoder.encode_exported(text, exported),
+            // A schema of strings would accept these bytes, and frame them a second time.
+            (Self::Content(_), None) if SchemaFrame::in_prefix(text).is_some() => {
+                return Err(ClientError::failed("it begins with a schema id already; write it without --encode"));
+            }
+            (Self::Content(encoder), None) => encoder.encode(text),
+        };
+        encoded.map(Bytes::from).map_err(|error| ClientError::failed(error.to_string()))
+    }
+
     async fn new(
         args: &EncodingArgs,
         store: &SchemaStore,
@@ -96,12 +195,9 @@ impl PartEncoder {
         part: RecordPart,
         recent: &[Record],
     ) -> Result<Self, ClientError> {
-        let of_values =
-            EncoderChoice { subject: args.subject.as_deref(), message: args.message.as_deref(), id_of_file: None };
-        let (format, file, choice) = match part {
-            RecordPart::Key => (args.key_as, &args.schemas.key_schema, EncoderChoice::default()),
-            RecordPart::Value => (args.value_as, &args.schemas.schema, of_values),
-        };
+        let format = args.format_of(part);
+        let choice = args.choice_for(part);
+        let file = if part == RecordPart::Key { &args.schemas.key_schema } else { &args.schemas.schema };
 
         let name = part.name();
         let names_schema = file.is_some() || choice.subject.is_some() || choice.message.is_some();

@@ -1,0 +1,53 @@
+//! Splits JSON into its members and items for the encoders. Values stay text, so numbers keep all their digits, and
+//! members keep their order.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use serde::Deserializer;
+use serde::de::{Error, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+/// The name of an object's member, and the JSON of its value.
+pub type Member<'a> = (Cow<'a, str>, &'a str);
+
+/// Returns `None` unless `json` is a valid object.
+pub fn members(json: &str) -> Option<Vec<Member<'_>>> {
+    let mut parser = serde_json::Deserializer::from_str(json);
+    let members = parser.deserialize_map(MemberVisitor).ok()?;
+    parser.end().ok()?;
+    Some(members)
+}
+
+/// Returns `None` unless `json` is a valid list.
+pub fn items(json: &str) -> Option<Vec<&RawValue>> {
+    serde_json::from_str(json).ok()
+}
+
+/// Returns the text of `json`, which must be valid JSON. Returns `None` unless it is a string of whole characters.
+pub fn string(json: &str) -> Option<Cow<'_, str>> {
+    let inner = json.strip_prefix('"')?.strip_suffix('"')?;
+    if inner.bytes().any(|byte| byte == b'\\') {
+        serde_json::from_str(json).ok().map(Cow::Owned)
+    } else {
+        Some(inner.into())
+    }
+}
+
+struct MemberVisitor;
+
+impl<'de> Visitor<'de> for MemberVisitor {
+    type Value = Vec<Member<'de>>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
+        let mut members = Vec::with_capacity(16);
+        while let Some((name, value)) = object.next_entry::<&'de RawValue, &'de RawValue>()? {
+            members.push((string(name.get()).ok_or_else(|| A::Error::custom("an invalid name"))?, value.get()));
+        }
+        Ok(members)
+    }
+}

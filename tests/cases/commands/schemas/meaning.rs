@@ -1,0 +1,128 @@
+//! An export, an import and a copy keep the meaning of each record, or are refused.
+
+use anyhow::Result;
+use odradek_tests::{Cluster, Spec};
+use serde_json::{Value, json};
+
+use crate::commands::records::operator::Operator;
+
+fn record(name: &str, fields: [&str; 2]) -> Value {
+    json!({"type": "record", "name": name, "fields": fields.map(|name| json!({"name": name, "type": "long"}))})
+}
+
+fn same_values(operator: &Operator, left: &str, right: &str) -> Result<()> {
+    let values = "-e --key-as hex --value-as hex -K :";
+    let line = format!("odradek consume {left} {values} >left; odradek consume {right} {values} >right");
+    operator.ok(&format!("{line}; test -s left; diff left right")).map(drop)
+}
+
+#[test]
+fn records_keep_their_meaning() {
+    let spec = || Spec::new(1, 1).small_internal_topics().with_registry();
+    spec().run(|source| {
+        let operator = Operator::new(source.bootstrap())?;
+        an_export_names_the_branch_and_the_schema(source, &operator)?;
+        slips_are_refused(&operator)?;
+        any_number_of_schemas_is_decoded(source, &operator)?;
+        spec().run_beside(source, |target| {
+            a_copy_needs_the_same_schemas(target, &operator)?;
+            a_new_topic_keeps_its_records(target, &operator)
+        })
+    });
+}
+
+fn an_export_names_the_branch_and_the_schema(cluster: &Cluster, operator: &Operator) -> Result<()> {
+    let registry = cluster.registry(1);
+    let amounts = |name| record(name, ["cents", "customer"]);
+    registry.register("bills-value", &amounts("Bill").to_string())?;
+    registry.register("payments-value", &json!([amounts("Paid"), amounts("Refunded")]).to_string())?;
+    registry.register("Shipped", &amounts("Shipped").to_string())?;
+    registry.register("Cancelled", &amounts("Cancelled").to_string())?;
+    for topic in ["bills", "payments", "payments-again", "events", "events-again"] {
+        operator.create(topic, 1)?;
+    }
+
+    let plain = r#"echo '{"cents": 1999, "customer": 42}' | odradek produce"#;
+    operator.mentions(&format!("{plain} bills"), 1, "add --encode, or --value-as text")?;
+    operator.ok(&format!("{plain} bills --encode"))?;
+    operator.mentions(&format!("{plain} payments --encode"), 1, "$ fits both Paid and Refunded")?;
+    operator.ok(r#"echo '{"Refunded": {"cents": 5, "customer": 1}}' | odradek produce payments --encode"#)?;
+    operator.prints(
+        "odradek consume payments -e --decode --where cents=5",
+        r#"{"@type":"Refunded","cents":5,"customer":1}"#,
+    )?;
+    for subject in ["Cancelled", "Shipped"] {
+        operator.ok(&format!("{plain} events --subject {subject} -k 7 --key-as int32"))?;
+    }
+    operator.mentions(&format!("{plain} events --encode"), 1, "it fits both Shipped and Cancelled")?;
+
+    for topic in ["payments", "events"] {
+        operator.ok(&format!("odradek consume {topic} -e --decode -o json >{topic}.jsonl"))?;
+        operator.ok(&format!("odradek produce {topic}-again --format json --encode <{topic}.jsonl"))?;
+        same_values(operator, topic, &format!("{topic}-again"))?;
+    }
+    let one_schema = "odradek produce events --format json --subject Shipped <events.jsonl";
+    operator.mentions(one_schema, 1, "it was exported as Cancelled, and the chosen schema is Shipped")
+}
+
+fn slips_are_refused(operator: &Operator) -> Result<()> {
+    let import = "odradek produce payments --format json";
+    operator.mentions(&format!("{import} <payments.jsonl"), 1, "it was decoded from Avro; add --encode")?;
+    operator.mentions(r#"echo '{"cents": 5}' | odradek produce payments"#, 1, "this one is JSON text")?;
+    let edited = format!(r#"sed 's/"timestamp":"20../"timestamp":"2020/' payments.jsonl | {import} --encode"#);
+    operator.mentions(&edited, 1, "remove the one that is not meant")?;
+    let undecoded = format!("odradek consume payments -e -o json | {import} --encode");
+    operator.mentions(&undecoded, 1, "it begins with a schema id already")?;
+    if operator.has("jq") {
+        let picked = format!("odradek consume bills -e -o json | jq -c '{{key, value, headers}}' | {import}");
+        operator.mentions(&picked, 1, "the line has lost value_hex")?;
+    }
+    operator.prints("odradek consume payments --count", "1")?;
+    operator.ok(r#"echo '{"cents": 5}' | odradek produce payments-again --value-as text"#).map(drop)
+}
+
+fn any_number_of_schemas_is_decoded(cluster: &Cluster, operator: &Operator) -> Result<()> {
+    let registry = cluster.registry(1);
+    let mut lines = String::new();
+    for number in 0..300 {
+        let id = registry.register(&format!("kind{number}"), &record(&format!("K{number}"), ["a", "b"]).to_string())?;
+        lines += &format!("00{id:08x}0204\n");
+    }
+    std::fs::write(operator.home().join("kinds"), lines)?;
+    operator.create("kinds", 1)?;
+    operator.ok("odradek produce kinds --value-as hex <kinds")?;
+    operator.prints("odradek consume kinds --decode --where b=2 --count", "300")
+}
+
+fn a_copy_needs_the_same_schemas(target: &Cluster, operator: &Operator) -> Result<()> {
+    let there = format!("-b {}", target.bootstrap());
+    let copy = format!("odradek topic copy bills bills --to-bootstrap {}", target.bootstrap());
+    operator.mentions(&format!("{copy} --dry-run"), 1, "names schema 1, which the target cluster lacks")?;
+    let registry = target.registry(1);
+    registry.register("other", &record("Bill", ["customer", "cents"]).to_string())?;
+    operator.mentions(&copy, 1, "names schema 1, which is another schema in the target's registry")?;
+
+    // An import finds the schema under its new id.
+    let import =
+        format!("odradek consume bills -e --decode -o json | odradek produce {there} bills --format json --encode");
+    operator.mentions(&import, 1, "this registry has it neither under that id nor in bills-value")?;
+    registry.register("bills-value", &record("Bill", ["cents", "customer"]).to_string())?;
+    operator.ok(&import)?;
+    operator.prints(&format!("odradek consume {there} bills -e --decode"), r#"{"cents":1999,"customer":42}"#)?;
+
+    // The third schema is the same in both.
+    registry.register("Shipped", &record("Shipped", ["cents", "customer"]).to_string())?;
+    let events = format!("odradek topic copy events events --to-bootstrap {}", target.bootstrap());
+    operator.mentions(&format!("{events} --from 1"), 0, "copied 1 record")?;
+    operator.mentions(&format!("{events} --to-schema-registry ''"), 0, "copied 2 records")
+}
+
+fn a_new_topic_keeps_its_records(target: &Cluster, operator: &Operator) -> Result<()> {
+    let there = format!("-b {}", target.bootstrap());
+    operator.ok("odradek config set brokers log.retention.ms=-1 && odradek topic create old")?;
+    operator.ok(&format!("odradek config set brokers log.message.timestamp.type=LogAppendTime {there}"))?;
+    operator.ok(r#"echo '{"value": "v", "timestamp": "2020-01-01"}' | odradek produce old --format json"#)?;
+    operator.ok(&format!("odradek topic copy old old --to-bootstrap {}", target.bootstrap()))?;
+    operator.prints(&format!("odradek consume {there} old -e -o tsv | cut -f 1"), "1577836800000")?;
+    operator.mentions(&format!("odradek config get topic/old retention.ms {there}"), 0, "-1")
+}
