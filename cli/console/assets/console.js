@@ -44,15 +44,38 @@ function showCopyButtons(root) {
 }
 
 /**
- * Copies the text of a chosen file into the field that `data-into` names.
+ * Returns the text of a file, or null if it is not UTF-8. A byte order mark is part of the text.
+ * @param {Uint8Array} bytes
+ */
+function textOf(bytes) {
+  try {
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+  } catch {
+    return null;
+  }
+}
+
+/**
+ * Copies a chosen file into the field that `data-into` names. A form changes line endings and cannot hold other bytes
+ * than UTF-8, so a file that would not survive is entered as hexadecimal digits, and the field's form says so.
  * @param {Event} event
  */
 async function readFile({ target }) {
   if (!(target instanceof HTMLInputElement) || !target.dataset.into) return;
   const field = target.form?.elements.namedItem(target.dataset.into);
+  const form = target.form?.elements.namedItem(`${target.dataset.into}_as`);
   const file = target.files?.[0];
-  if (file && (field instanceof HTMLTextAreaElement || field instanceof HTMLInputElement)) {
-    field.value = await file.text();
+  if (!file || !(field instanceof HTMLTextAreaElement) || !(form instanceof HTMLSelectElement)) return;
+
+  const bytes = new Uint8Array(await file.arrayBuffer());
+  const text = textOf(bytes);
+  if (text !== null && ["schema", "int32", "int64"].includes(form.value)) {
+    field.value = text.replace(/^\uFEFF/u, "");
+  } else if (text !== null && form.value !== "hex" && !text.includes("\r") && !text.includes("\0")) {
+    field.value = text;
+  } else {
+    field.value = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+    form.value = "hex";
   }
 }
 
