@@ -341,7 +341,18 @@ impl<'a> Conversation<'a> {
         self.received_message(&response.groups[0].unknown_tagged_fields, |history: &mut GroupHistory| {
             history.since_ms = history.since_ms.signum();
             history.committed_ms = history.committed_ms.map(i64::signum);
-        })
+        })?;
+
+        // The group has no such member.
+        let member = wire::leave_group_request::MemberIdentity {
+            member_id: "m".into(),
+            unknown_tagged_fields: self.sent([empty(own::MEMBER_REMOVAL)]),
+            ..Default::default()
+        };
+        let request = wire::LeaveGroupRequest { group_id: "g".into(), members: vec![member], ..Default::default() };
+        let response = self.call(5, &request)?;
+        self.answered(own::MEMBER_REMOVAL, response.members[0].error_code);
+        Ok(())
     }
 
     fn about_share_groups(&mut self) -> Result<()> {
