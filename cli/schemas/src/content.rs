@@ -75,7 +75,7 @@ pub struct MissingSchema(pub SchemaId);
 pub struct RegistrySchemas {
     pub by_id: BTreeMap<SchemaId, Result<Arc<Schema>, Arc<str>>>,
     pub others: OtherSchemas,
-    /// The number of errors in `by_id`.
+    /// The number of schemas in `by_id` that a working schema registry has not provided.
     pub failures: usize,
 }
 
@@ -278,9 +278,12 @@ impl ContentDecoder {
             Some(frame) => self.decode_framed(raw, frame, registry)?,
             None => unframed.unwrap_or_else(|| self.without_schema(raw)),
         };
-        Ok(match integer_format.filter(|_| !content.is_decoded()) {
-            Some(format) => Content::of(raw, format, integer(raw, format)),
-            None => content,
+        // While the schema registry fails, a key that seems to name a schema may well do so.
+        let is_unknown = matches!(registry.others, OtherSchemas::Unusable(_))
+            && matches!(content.problem, Some(DecodeProblem::Unavailable { .. }));
+        Ok(match integer_format {
+            Some(format) if !content.is_decoded() && !is_unknown => Content::of(raw, format, integer(raw, format)),
+            _ => content,
         })
     }
 

@@ -87,14 +87,18 @@ impl SchemaStore {
             },
         };
 
-        if let Some(failure) = found.as_ref().err().filter(|failure| failure.is_general()) {
+        // A server error does not show that there is no such schema.
+        if let Err(failure) = &found
+            && (failure.is_general() || matches!(failure, RegistryFailure::Refused { status: 500.., .. }))
+        {
             schemas.others = OtherSchemas::Unusable(failure.to_string().into());
+        } else if found.is_err() {
+            schemas.failures += 1;
+            if schemas.failures >= FAILURES_MAX {
+                schemas.others = OtherSchemas::TooMany;
+            }
         }
-        schemas.failures += usize::from(found.is_err());
         schemas.by_id.insert(id, found.map_err(|failure| failure.to_string().into()));
-        if schemas.failures >= FAILURES_MAX {
-            schemas.others = OtherSchemas::TooMany;
-        }
     }
 
     /// Fetches a schema for decoding. Returns `None` if there is no schema registry, or if it lacks that ID.
