@@ -160,9 +160,6 @@ impl TopicReader {
     pub async fn next_unlimited(&mut self) -> Result<Option<Vec<FetchedRecords>>, ClientError> {
         if let Some(count) = self.selection.tail.take() {
             self.tail_records = self.tail(count as usize).await?;
-            if let Some(decoder) = &mut self.decoder {
-                decoder.report_among(&self.tail_records.extents());
-            }
         }
         match self.tail_records.next_part() {
             Some(found) => Ok(Some(found)),

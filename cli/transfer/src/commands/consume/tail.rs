@@ -133,15 +133,6 @@ pub struct TailRecords {
 }
 
 impl TailRecords {
-    /// Returns the offsets over which the records extend in each partition, without the records.
-    pub fn extents(&self) -> Vec<FetchedRecords> {
-        let extent = |(partition, kept): (&i32, &Vec<PackedRecord>)| {
-            let offsets = kept.last()?.offset.0..kept.first()?.offset.0 + 1;
-            Some(FetchedRecords { partition: *partition, offsets, records: Vec::new() })
-        };
-        self.kept.iter().filter_map(extent).collect()
-    }
-
     /// Removes and returns the oldest records, or `None` if none are left.
     pub fn next_part(&mut self) -> Option<Vec<FetchedRecords>> {
         let take = |partition| {
