@@ -253,24 +253,34 @@ impl LagSurvey {
     }
 
     async fn read_timestamps(&mut self, relay: &Relay, missing: BTreeMap<RecordPosition, GroupOffset>) {
-        let asked = missing.iter().map(|((_, _, offset), one)| (partition(one), *offset)).collect();
-        let found = survey::oldest_unread(relay, asked, Isolation::ReadUncommitted).await;
-        let mut unanswered = Vec::new();
-        self.effort += LOOKUP_EFFORT * found.len();
+        let (found, effort) = next_timestamps(relay, missing.values().collect(), Isolation::ReadUncommitted).await;
+        self.effort += effort;
         for (position, one) in missing {
-            match found.get(&(partition(&one), position.2)) {
-                Some(timestamp) => drop(self.timestamps.insert(position, (*timestamp, self.described_at))),
-                None => unanswered.push((position, one)),
-            }
-        }
-        self.effort += FETCH_EFFORT * unanswered.len();
-        for some in unanswered.chunks(FETCHES_AT_ONCE) {
-            let fetches: Vec<_> = some.iter().map(|(_, one)| super::groups::oldest_unread(relay, one)).collect();
-            for (timestamp, (position, _)) in join_all(fetches).await.into_iter().zip(some) {
-                self.timestamps.extend(timestamp.map(|timestamp| (*position, (timestamp, self.described_at))));
-            }
+            let timestamp = found.get(&(partition(&one), position.2));
+            self.timestamps.extend(timestamp.map(|timestamp| (position, (*timestamp, self.described_at))));
         }
     }
+}
+
+/// Returns the timestamp of the next record after each committed offset, and the effort that this took. If the leader
+/// does not report it, the record is fetched.
+async fn next_timestamps(
+    relay: &Relay,
+    mut offsets: Vec<&GroupOffset>,
+    isolation: Isolation,
+) -> (BTreeMap<(TopicPartition, i64), i64>, usize) {
+    let position = |one: &GroupOffset| (partition(one), one.committed());
+    let asked = offsets.iter().map(|one| position(one)).collect();
+    let mut found = survey::oldest_unread(relay, asked, isolation).await;
+    offsets.retain(|one| !found.contains_key(&position(one)));
+    let effort = LOOKUP_EFFORT * found.len() + FETCH_EFFORT * offsets.len();
+    for some in offsets.chunks(FETCHES_AT_ONCE) {
+        let fetches: Vec<_> = some.iter().map(|one| super::groups::oldest_unread(relay, one)).collect();
+        for (timestamp, one) in join_all(fetches).await.into_iter().zip(some) {
+            found.extend(timestamp.map(|timestamp| (position(one), timestamp)));
+        }
+    }
+    (found, effort)
 }
 
 fn is_unread(offset: &GroupOffset) -> bool {
@@ -339,14 +349,10 @@ async fn find_reached(relay: &Relay, open: &mut OpenTransactions, groups: &BTree
         Some(((partition(one), committed), GroupOffset { log_end: Some(end), ..one.clone() }))
     });
     let before = BTreeMap::from_iter(before);
-    let found = survey::oldest_unread(relay, before.keys().cloned().collect(), Isolation::ReadCommitted).await;
-    for (position, one) in before {
-        let timestamp = match found.get(&position) {
-            Some(timestamp) => Some(*timestamp),
-            None => super::groups::oldest_unread(relay, &one).await,
-        };
-        if let (Some(own::ALL_READ), Some(open)) = (timestamp, open.get_mut(&(one.topic, one.partition))) {
-            open.reached_from = open.reached_from.min(position.1);
+    let (found, _) = next_timestamps(relay, before.values().collect(), Isolation::ReadCommitted).await;
+    for ((at, committed), timestamp) in found {
+        if let (own::ALL_READ, Some(open)) = (timestamp, open.get_mut(&(at.topic, at.partition.0))) {
+            open.reached_from = open.reached_from.min(committed);
         }
     }
 }

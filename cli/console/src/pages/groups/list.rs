@@ -80,8 +80,8 @@ fn verdict(v: &Visit, snapshot: &ClusterSnapshot) -> (Html, String) {
     };
     let idle = snapshot.groups.iter().filter(|it| it.lag.lateness(snapshot.late_ms) == HealthVerdict::Bad).count();
     if idle > 0 {
-        let groups = v.counted(idle, "group lags, and has|groups lag, and have", "个消费组");
-        return (text(&tr!(v, "{groups} been idle for over an hour", "{groups}落后，且已闲置一小时以上")), lead);
+        let groups = v.counted(idle, "group without members is|groups without members are", "个没有成员的消费组");
+        return (text(&tr!(v, "{groups} lagging", "{groups}落后")), lead);
     }
     match snapshot.groups.iter().filter(is_unknown).count() {
         0 => (text(v.t("No group is lagging", "没有消费组落后")), lead),
