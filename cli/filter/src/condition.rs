@@ -74,9 +74,7 @@ impl FieldConditions {
     /// Returns true if the JSON `value` satisfies the conditions. As in SQL, neither a comparison with a missing field
     /// nor its negation is satisfied.
     pub fn hold_for(&self, value: &[u8]) -> bool {
-        let record = BareValue(value);
-        let parsed = self.fields.in_record(&record);
-        self.expressions.iter().all(|expression| expression.truth(&parsed) == Some(true))
+        self.fields.satisfy(&self.expressions, &BareValue(value))
     }
 }
 
@@ -191,6 +189,8 @@ mod tests {
             ("state in (new, 'paid') and zip not in (1067)", true),
             ("n in (1, 6.0) and note in (null) and to.city in (Köln) and not total in (59.9)", true),
             ("absent not in (1)", false),
+            ("city=Köln or price=1.1", false),
+            ("city is null and not price is not null", true),
             ("$.n between 6 and 7 and total not between 1 and 9", true),
             ("to.city ilike 'kö%' and shop not like 'York'", true),
             ("absent is null and note is null and n is not null", true),

@@ -9,6 +9,7 @@ pub(crate) mod expression;
 mod list;
 pub(crate) mod parser;
 mod scanner;
+mod screen;
 #[cfg(test)]
 pub(crate) mod tests;
 mod value;
@@ -156,8 +157,7 @@ impl Query {
     }
 
     pub fn matches(&self, record: &impl QueryRecord) -> bool {
-        let Some(condition) = &self.condition else { return true };
-        condition.truth(&self.condition_fields.in_record(record)) == Some(true)
+        self.condition_fields.satisfy(self.condition.as_slice(), record)
     }
 
     pub fn key_use(&self) -> ContentUse {

@@ -1,15 +1,19 @@
 //! The expressions of a query, and their values for a record.
 
 use std::borrow::Cow;
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::cmp::Ordering;
 
 use regex::bytes::Regex;
 
 use super::list::LiteralList;
+use super::screen::FieldScreen;
 use super::{QueryRecord, SqlValue};
 use crate::field::{FoundFields, unquoted};
 use crate::{FieldPath, FieldSet, FieldSlot, HeaderNumber, escapes, number};
+
+/// Screening reads a value once for each use of a field. With more uses than this, parsing it is faster.
+const SCREENED_USES_MAX: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Column {
@@ -115,11 +119,12 @@ pub enum Expression {
 pub struct JsonField {
     pub path: FieldPath,
     slot: FieldSlot,
+    screen: Option<FieldScreen>,
 }
 
 impl From<FieldPath> for JsonField {
     fn from(path: FieldPath) -> Self {
-        Self { path, slot: FieldSlot::default() }
+        Self { screen: FieldScreen::new(&path), path, slot: FieldSlot::default() }
     }
 }
 
@@ -129,6 +134,9 @@ pub struct RecordFields {
     key: FieldSet,
     value: FieldSet,
     headers: FieldSet,
+    /// How often the expressions use a field of the value.
+    value_uses: usize,
+    tests_for_null: bool,
 }
 
 impl RecordFields {
@@ -140,17 +148,18 @@ impl RecordFields {
     }
 
     fn add(&mut self, expression: &mut Expression) {
+        self.tests_for_null |= matches!(expression, Expression::IsNull(_));
         match expression {
             Expression::Column(_) | Expression::Header(_) | Expression::Literal(_) => {}
             Expression::Field { of, field, .. } => {
                 field.slot = match **of {
                     Expression::Column(Column::Key) => self.key.add(&field.path),
-                    Expression::Column(Column::Value) => self.value.add(&field.path),
+                    Expression::Column(Column::Value) => self.add_to_value(&field.path),
                     _ => self.headers.add(&field.path),
                 }
             }
             Expression::FieldCompare(field, ..) | Expression::FieldIn(field, _) => {
-                field.slot = self.value.add(&field.path)
+                field.slot = self.add_to_value(&field.path)
             }
             Expression::Compare(left, _, right) => {
                 self.add(left);
@@ -163,9 +172,32 @@ impl RecordFields {
         }
     }
 
+    fn add_to_value(&mut self, path: &FieldPath) -> FieldSlot {
+        self.value_uses += 1;
+        self.value.add(path)
+    }
+
+    /// Returns true if all `conditions` are true for `record`. It is screened first, if they allow that.
+    #[inline]
+    pub fn satisfy(&self, conditions: &[Expression], record: &impl QueryRecord) -> bool {
+        let parsed = self.in_record(record);
+        let hold = |is_screening: bool| {
+            parsed.is_screening.set(is_screening);
+            conditions.iter().all(|condition| condition.truth(&parsed) == Some(true))
+        };
+        let screens = !self.tests_for_null && (1..=SCREENED_USES_MAX).contains(&self.value_uses);
+        (!screens || hold(true)) && hold(false)
+    }
+
     #[inline]
     pub fn in_record<'a, R: QueryRecord>(&'a self, record: &'a R) -> ParsedRecord<'a, R> {
-        ParsedRecord { record, fields: self, key: OnceCell::new(), value: OnceCell::new() }
+        ParsedRecord {
+            record,
+            fields: self,
+            key: OnceCell::new(),
+            value: OnceCell::new(),
+            is_screening: Cell::new(false),
+        }
     }
 }
 
@@ -175,6 +207,8 @@ pub struct ParsedRecord<'a, R> {
     fields: &'a RecordFields,
     key: OnceCell<FoundFields<'a>>,
     value: OnceCell<FoundFields<'a>>,
+    /// True while the candidates of [`FieldScreen`] stand in for the fields of the value.
+    is_screening: Cell<bool>,
 }
 
 impl<'a, R: QueryRecord> ParsedRecord<'a, R> {
@@ -184,7 +218,13 @@ impl<'a, R: QueryRecord> ParsedRecord<'a, R> {
 
     #[inline]
     fn value_field(&self, field: &JsonField) -> Option<&'a str> {
-        self.value.get_or_init(|| self.fields.value.find(self.record.value().unwrap_or_default())).json(field.slot)
+        let value = self.record.value()?;
+        if self.is_screening.get()
+            && let Some(candidate) = field.screen.as_ref().and_then(|screen| screen.candidate(value))
+        {
+            return Some(candidate).filter(|json| !json.is_empty());
+        }
+        self.value.get_or_init(|| self.fields.value.find(value)).json(field.slot)
     }
 }
 
