@@ -79,6 +79,28 @@ async function searchAndStop(session) {
 }
 
 /**
+ * A value from a file keeps its bytes, which the preview's command shows.
+ * @param {BrowserSession} session
+ */
+async function takeValueFromFile(session) {
+  const { page } = session;
+  for (const [bytes, expected] of [
+    ["one\ntwo\n", String.raw`"value":"one\ntwo\n"`],
+    ["one\r\ntwo\n", String.raw`"value":"one\r\ntwo\n"`],
+    ["K\xf6ln", '"value_hex":"4bf66c6e"'],
+  ]) {
+    await page.goto("/messages/produce?topic=orders");
+    await page.locator("select[name=value_as]").selectOption("text");
+    const file = { name: "value.txt", mimeType: "text/plain", buffer: Buffer.from(bytes, "latin1") };
+    await page.locator("input[type=file]").setInputFiles(file);
+    await page.waitForFunction(() => document.querySelector("textarea")?.value);
+    await session.press(page.getByRole("button", { name: "Preview" }));
+    const shown = (await page.locator("main").textContent()) ?? "";
+    assert.ok(shown.includes(expected), shown);
+  }
+}
+
+/**
  * Each page of the present state renews itself, but not under the reader's hands, and admits when it cannot.
  * @param {BrowserSession} session
  */
@@ -121,4 +143,6 @@ async function noticeFaults(session) {
   for (const fault of [/violates style-src/, /scrolls sideways/, /axe: label/]) assert.match(noticed, fault);
 }
 
-module.exports = { journeys: [useKeyboard, switchPreferences, deleteTopic, searchAndStop, stayFresh, noticeFaults] };
+module.exports = {
+  journeys: [useKeyboard, switchPreferences, deleteTopic, searchAndStop, takeValueFromFile, stayFresh, noticeFaults],
+};
