@@ -35,13 +35,20 @@ pub async fn describe(call: Call, request: proto::QuorumStatusRequest) -> Result
         return Ok(own_view(&call).await);
     }
 
-    let others = call.api.peers.views().await;
+    let mut others = call.api.peers.views().await;
     let own = own_view(&call).await;
     // The caller then asks the next controller, instead of concluding that the quorum is lost.
     if own.controllers.is_empty() {
         return Err(Status::unavailable(
             "this controller has not joined a quorum yet; its log tells what it waits for",
         ));
+    }
+
+    // A failed call refutes the leader's heartbeats only at its registered address. This controller's file may be wrong.
+    let roster = &call.api.node.roster;
+    let is_misaddressed = |id| roster.member(id).map(|member| member.address) != roster.address_of(id);
+    if u64::try_from(own.leader_id).is_ok_and(is_misaddressed) {
+        others.retain(|id, view| *id != own.leader_id || view.is_ok());
     }
 
     // Start from the active controller's view, because only it knows the others' replication progress.

@@ -201,6 +201,21 @@ fn brokers_follow_the_only_controller_to_an_address_that_was_registered_before()
 }
 
 #[test]
+fn a_wrong_address_in_one_file_does_not_hide_the_active_controller() {
+    Spec::new(3, 1).run(|cluster| {
+        let active = cluster.active_controller()?;
+        let node = cluster.controllers().find(|node| node.id != active.id).context("a follower")?;
+        ensure!(node.stop()?.success());
+        let wrong = format!("127.0.0.1:{}", free_port());
+        fs::write(node.config(), fs::read_to_string(node.config())?.replace(&active.address, &wrong))?;
+        node.start()?;
+        wait_for("the follower names the active controller", LIMIT, || {
+            Ok((quorum_status(&node.address)?.leader_id == active.id).then_some(()))
+        })
+    });
+}
+
+#[test]
 fn a_clean_stop_hands_over_without_an_error() {
     Spec::new(3, 1).run(|cluster| {
         let active = cluster.active_controller()?;
