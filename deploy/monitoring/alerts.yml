@@ -283,8 +283,12 @@ groups:
             Run `odradek group why` with the name of the group. Produce the records again if they are needed, lengthen the
             retention, and run `odradek loss ack`.
 
+      # A group can give up on a record before its first scrape, and `increase` does not see the first value of a series.
       - alert: OdradekQueueGivesUp
-        expr: sum by (job, group, event) (increase(odradek_share_group_events_total{event=~"letter|dropped"}[15m])) > 0
+        expr: >-
+          sum by (job, group, event) (increase(odradek_share_group_events_total{event=~"letter|dropped"}[15m]) > 0
+          or (odradek_share_group_events_total{event=~"letter|dropped"} > 0 unless odradek_share_group_events_total offset 15m)
+          and on (job, instance) up offset 15m)
         for: 0m
         labels: { severity: warning }
         annotations:

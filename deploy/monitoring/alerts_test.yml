@@ -412,6 +412,23 @@ tests:
         eval_time: 10m
         exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
 
+  - name: a group that gives up before its first scrape
+    # Prometheus has only just discovered the healthy cluster, whose count is old.
+    interval: 1m
+    input_series:
+      - series: up{job="odradek-sick", instance="a"}
+        values: 1+0x30
+      - series: odradek_share_group_events_total{job="odradek-sick", instance="a", group="workers", event="dropped"}
+        values: _x20 1+0x10
+      - series: up{job="odradek-well", instance="a"}
+        values: _x20 1+0x10
+      - series: odradek_share_group_events_total{job="odradek-well", instance="a", group="workers", event="dropped"}
+        values: _x20 1+0x10
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="OdradekQueueGivesUp", alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
+
   - name: OdradekRecordsLost
     interval: 1m
     input_series:
