@@ -83,7 +83,7 @@ pub fn a_failing_registry_hides_nothing_silently(cluster: &Cluster) -> Result<()
         write(cluster, topic, 0, &[TestRecord::new(stored, "plain")])?;
         let page = search(&console, topic, &[("key", key)])?;
         ensure!(page.expect("Schema 1 is unavailable")?.headline().contains("is incomplete"), "{page}");
-        ensure!(console.follow(&page, "JSON Lines")?.expect("would be incomplete")?.status == 500);
+        ensure!(console.follow(&page, "JSON Lines")?.expect("would be incomplete")?.status == 422);
         let consume = format!("odradek consume {topic} --key {key} --schema-registry {}", registry.url());
         let printed = console.run(&format!("{consume} -b {} 2>&1 || echo failed", cluster.bootstrap()))?;
         ensure!(printed.contains("broken") && printed.contains("failed"), "{printed}");
@@ -97,7 +97,7 @@ pub fn a_failing_registry_hides_nothing_silently(cluster: &Cluster) -> Result<()
     for query in
         ["select value->'id' from unread", "select * from unread", "select key from unread where value->'id' = 21"]
     {
-        ensure!(export(query, "csv", "auto")?.expect("Schema 1 is unavailable")?.status == 500, "{query}");
+        ensure!(export(query, "csv", "auto")?.expect("Schema 1 is unavailable")?.status == 422, "{query}");
     }
     // These need no schema.
     assert_eq!(export("select key from unread", "jsonl", "auto")?.body, "{\"key\":\"k\"}\n");

@@ -184,7 +184,7 @@ pub fn an_export_waits_for_hidden_records_or_fails(cluster: &Cluster, console: &
     let page = search(console, "hidden", &[("key", "after")])?;
     ensure!(page.headline().contains("is incomplete"), "{page}");
     let export = url("/messages/export", &[("topic", "hidden"), ("as", "jsonl")]);
-    ensure!(console.get(&export)?.expect("An open transaction hides other records")?.status == 500);
+    ensure!(console.get(&export)?.expect("An open transaction hides other records")?.status == 422);
     assert_eq!(console.get(&format!("{export}&q=where+offset+%3C+1"))?.body.lines().count(), 1);
 
     // The markers are written after the answer, so the export may have to wait for them.
