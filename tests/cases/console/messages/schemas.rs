@@ -50,7 +50,12 @@ pub fn a_registry_decodes_and_encodes(cluster: &Cluster, plain: &Console) -> Res
         TestRecord::new("unknown", framed(9, &[AVRO])),
         TestRecord::new("cut", framed(1, &[&AVRO[..3]])),
     ];
-    write(cluster, "mixed", 0, &records)?;
+    // The form is used first, because the JSON fits several of the schemas that follow.
+    preview(&console, "mixed", &[("value", r#"{"id": "x"}"#), ("value_as", "schema")])?.expect("$.id must be")?;
+    console.confirm(&preview(&console, "mixed", &[("key", "avro"), ("value", JSON), ("value_as", "schema")])?, "")?;
+    assert_eq!(read(cluster, "mixed", 0)?.last(), records.first());
+
+    write(cluster, "mixed", 0, &records[1..])?;
     let found =
         search(&console, "mixed", &[("from", "oldest"), ("q", "value->'$.to.city' = 'Ulm' and value->'$.id' = 21")])?;
     assert_eq!(keys(found.expect("2 records were not decoded")?), ["avro", "protobuf", "json", "pack"]);
@@ -60,10 +65,6 @@ pub fn a_registry_decodes_and_encodes(cluster: &Cluster, plain: &Console) -> Res
     assert_eq!(console.follow(record.expect("schema 1")?, "Download decoded")?.body, JSON);
     assert_eq!(registry.requests_of("/registry/schemas/ids/1"), 1);
     search(plain, "mixed", &[("key", "avro")])?.expect("0x00000000012a06556c6d")?.expect("--schema-registry URL")?;
-
-    preview(&console, "mixed", &[("value", r#"{"id": "x"}"#), ("value_as", "schema")])?.expect("$.id must be")?;
-    console.confirm(&preview(&console, "mixed", &[("key", "avro"), ("value", JSON), ("value_as", "schema")])?, "")?;
-    assert_eq!(read(cluster, "mixed", 0)?.last(), records.first());
 
     let anonymous = Console::start(cluster, &["--schema-registry", &registry.url().replace("secret", "wrong-secret")])?;
     let page = search(&anonymous, "mixed", &[("key", "avro")])?;
