@@ -1,4 +1,4 @@
-//! Rules out most records without parsing them, which is several times faster.
+//! Rules out most records without parsing them.
 //!
 //! If a field's name is followed by a colon at just one place of a JSON text, then the field is the *candidate* there,
 //! or it is missing. A condition without `is null` cannot become true because a field is missing. So a record that fails
