@@ -121,7 +121,7 @@ fn it_is_undone_as_it_began() {
     set_isr(&mut cluster, &brokers[0], "t", &[1, 2, 3, 4]).expect("valid");
     assert_eq!(state(&cluster), "[4,5,3,1,2] +[4,5] -[1,2] leader 1 isr [1,2,3,4]");
     ask(&mut cluster, "t", &[], true).expect("undone");
-    assert_eq!(state(&cluster), "[3,1,2] leader 1 isr [1,2,3]");
+    assert_eq!(state(&cluster), "[1,2,3] leader 1 isr [1,2,3]");
     assert_eq!(ask(&mut cluster, "t", &[], true), Err(ErrorCode::NoReassignmentInProgress));
     // One after another: back to before the first.
     begin(&mut cluster, &[3, 1, 4]);
@@ -130,7 +130,7 @@ fn it_is_undone_as_it_began() {
     begin(&mut cluster, &[3, 4, 5]);
     assert!(cluster.records.is_empty(), "the same again");
     ask(&mut cluster, "t", &[], true).expect("undone");
-    assert_eq!(state(&cluster), "[3,1,2] leader 1 isr [1,2,3]");
+    assert_eq!(state(&cluster), "[1,2,3] leader 1 isr [1,2,3]");
     // Asked for in the words of a plan.
     begin(&mut cluster, &[4, 1, 2]);
     begin(&mut cluster, &[3, 1, 2]);
@@ -161,7 +161,7 @@ fn a_leader_that_was_added_steps_back_when_it_is_undone() {
     assert_eq!(ask(&mut cluster, "t", &[], true), Err(ErrorCode::InvalidReplicaAssignment), "nobody of those is there");
     cluster.start_after(2, brokers[1].epoch);
     ask(&mut cluster, "t", &[], true).expect("an unclean election is allowed");
-    assert!(cluster.partition("t").replicas.as_slice() == ids(&[3, 1, 2]), "{}", state(&cluster));
+    assert!(cluster.partition("t").replicas.as_slice() == ids(&[1, 2, 3]), "{}", state(&cluster));
     assert_eq!(cluster.partition("t").leader, BrokerId(2));
     assert!(cluster.events.iter().any(|event| matches!(event, Event::UncleanElection { leader: BrokerId(2), .. })));
 }
@@ -185,7 +185,7 @@ fn brokers_that_die_meanwhile_are_waited_for() {
     cluster.change_leader(crate::cluster::settings(&["min.insync.replicas=2"]));
     assert_eq!(ongoing(&cluster.image, None).len(), 1);
     ask(&mut cluster, "t", &[], true).expect("undone");
-    assert_eq!(state(&cluster), "[3,4,5] leader 3 isr [3,4,5]");
+    assert_eq!(state(&cluster), "[4,5,3] leader 3 isr [3,4,5]");
 }
 
 #[test]

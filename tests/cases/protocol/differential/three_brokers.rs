@@ -262,7 +262,8 @@ fn ongoing(pair: &mut Pair) -> anyhow::Result<()> {
         alter(pair, "asked again", &[("moving", 0, Some(&[1, 3]))])?;
         alter(pair, "cancelled", &[("moving", 0, None)])?;
         alter(pair, "cancelled again", &[("moving", 0, None)])?;
-        alter(pair, "one more", &[("moving", 0, Some(&[2, 1, 3]))])?;
+        // The order stays, because Apache Kafka does not restore it at a cancellation.
+        alter(pair, "one more", &[("moving", 0, Some(&[1, 2, 3]))])?;
         // Back by another reassignment is an end here; Apache Kafka then still adds and removes the stopped broker.
         alter(pair, "one more cancelled", &[("moving", 0, None)])?;
     }
