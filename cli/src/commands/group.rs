@@ -209,24 +209,21 @@ async fn ask(admin: &mut ClusterAdmin, group: &str, history: bool) -> Result<Des
 async fn describe(context: &Context, command: GroupDescribeArgs) -> Result<(), ClientError> {
     let GroupDescribeArgs { groups, history, topology } = command;
     let admin = &mut context.admin()?;
-    if history || topology {
+    if topology && !history {
         let one = async |admin: &mut ClusterAdmin, group: &str, follows| {
-            if history {
-                print_history(context, admin, group, follows).await
-            } else {
-                topology::print(context, admin, group, follows).await
-            }
+            topology::print(context, admin, group, follows).await
         };
         return for_each_group(admin, groups, one).await;
     }
 
     let SelectedGroups { names, mut failures } = SelectedGroups::read(admin, groups).await?;
     let answers = match names.as_slice() {
-        [group] => vec![ask(admin, group, false).await],
-        names => groups::describe_each(admin, names).await?,
+        [group] => vec![ask(admin, group, history).await],
+        names => groups::describe_each(admin, names, history).await?,
     };
+    let print = if history { print_history } else { print_description };
     for (position, answer) in answers.into_iter().enumerate() {
-        match answer.and_then(|answer| print_description(context, answer, position > 0)) {
+        match answer.and_then(|answer| print(context, answer, position > 0)) {
             Err(error) if error.is_broken_pipe() => return Err(error),
             outcome => failures.extend(outcome.err()),
         }
@@ -234,17 +231,11 @@ async fn describe(context: &Context, command: GroupDescribeArgs) -> Result<(), C
     output::fail_with_all(failures)
 }
 
-async fn print_history(
-    context: &Context,
-    admin: &mut ClusterAdmin,
-    group: &str,
-    follows: bool,
-) -> Result<(), ClientError> {
-    let mut answer = ask(admin, group, true).await?;
+fn print_history(context: &Context, mut answer: DescribeGroupResponse, follows: bool) -> Result<(), ClientError> {
     let Some(history) = answer.history.take() else {
         let message = format!(
-            "group {group}: its coordinator, broker {}, returned no history; only brokers of Odradek keep one",
-            answer.coordinator
+            "group {}: its coordinator, broker {}, returned no history; only brokers of Odradek keep one",
+            answer.group, answer.coordinator
         );
         return Err(ClientError::failed(message));
     };

@@ -89,7 +89,8 @@ pub async fn describe(
     Ok(group)
 }
 
-/// Describes groups with a few requests in all. Returns the outcome of each name, in order.
+/// Describes groups with a few requests in all. Returns the outcome of each name, in order. The controllers' batch call
+/// has no rebalance histories, so through them `with_history` costs a call for each group.
 ///
 /// # Errors
 ///
@@ -97,8 +98,9 @@ pub async fn describe(
 pub async fn describe_each(
     admin: &mut ClusterAdmin,
     names: &[String],
+    with_history: bool,
 ) -> Result<Vec<Result<proto::DescribeGroupResponse, ClientError>>, ClientError> {
-    let mut found = BTreeMap::new();
+    let mut found = BTreeMap::<String, Result<proto::DescribeGroupResponse, ClientError>>::new();
     for batch in names.chunks(NAMES_AT_ONCE) {
         let parts = match admin {
             ClusterAdmin::Controllers(controllers) => {
@@ -106,7 +108,7 @@ pub async fn describe_each(
                 controllers.call_stream("groups", request).await?
             }
             ClusterAdmin::Brokers(brokers) => {
-                vec![brokers.relayed(async |relay| describe_batch(relay, batch.to_vec()).await).await?]
+                vec![brokers.relayed(async |relay| describe_batch(relay, batch.to_vec(), with_history).await).await?]
             }
         };
         for part in parts {
@@ -118,12 +120,23 @@ pub async fn describe_each(
         }
     }
 
+    for (name, outcome) in &mut found {
+        if with_history && outcome.as_ref().is_ok_and(|group| group.history.is_none()) {
+            let request =
+                proto::DescribeGroupRequest { group: Some(name.clone()), history: true, ..Default::default() };
+            *outcome = admin.call(&format!("group {name}"), request).await.map_err(|error| error.about_group(name));
+        }
+    }
+
     let omitted = |name| Err(ClientError::failed(format!("the cluster's response lacks group {name}")));
     Ok(names.iter().map(|name| found.get(name).cloned().unwrap_or_else(|| omitted(name))).collect())
 }
 
-async fn describe_batch(relay: &Relay, names: Vec<String>) -> proto::DescribeGroupsResponse {
+async fn describe_batch(relay: &Relay, names: Vec<String>, with_history: bool) -> proto::DescribeGroupsResponse {
     let mut described = groups::describe_groups(relay, names).await;
+    if with_history {
+        groups::survey::add_histories(relay, described.groups.iter_mut().collect()).await;
+    }
     fetch_time_lags(relay, &mut described.groups).await;
     described
 }

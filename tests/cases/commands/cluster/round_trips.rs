@@ -108,6 +108,12 @@ fn check_commands(cluster: &Cluster, cli: &Cli, to_controller: &AtomicUsize) -> 
     ensure_eq!(of_batch, alone);
     cli.says("group describe g001 absent g002", 4, "g002")?;
 
+    // The controllers' batch call has no histories.
+    let histories = "group describe g* --history -o json";
+    let has_controller = to_controller.load(Ordering::Relaxed) > 0;
+    let printed = if has_controller { cli.ok(histories)? } else { run(histories, 0, &["Fetch"])? };
+    ensure_eq!(printed.matches("\"rebalances\"").count(), NAMES);
+
     let verified = run("topic verify t*", 0, &["Fetch", "DescribeLogDirs", "ApiVersions"])?;
     ensure!(verified.contains("200 replicas of 200 partitions"), "{verified}");
 
