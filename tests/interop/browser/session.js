@@ -152,12 +152,13 @@ function findClippedCells() {
 }
 
 /**
- * Runs in the page, and describes the first button of each table that can only be reached by scrolling sideways.
+ * Runs in the page, and describes the first action of each table that can only be reached by scrolling sideways.
  * @returns {string[]}
  */
 function findHiddenActions() {
   return [...document.querySelectorAll("main table")].flatMap((table) => {
-    const hidden = [...table.querySelectorAll("td > .button")].find((button) => button.getBoundingClientRect().right > innerWidth);
+    const actions = [...table.querySelectorAll("td > :is(.button, .action)")];
+    const hidden = actions.find((action) => action.getBoundingClientRect().right > innerWidth);
     return hidden ? [`this action is out of sight: ${hidden.outerHTML.slice(0, 200)}`] : [];
   });
 }

@@ -17,7 +17,7 @@ pub fn table(v: &Visit, features: &[FeatureDescription]) -> Html {
         let name = ui::plain(&feature.name);
         html! {
             @if !v.console.is_read_only && feature.min_level < feature.max_level {
-                a href=(url) aria-label=(tr!(v, "Change {name}", "修改 {name}")) { (v.t("Change…", "修改…")) }
+                a.action href=(url) aria-label=(tr!(v, "Change {name}", "修改 {name}")) { (v.t("Change…", "修改…")) }
             }
         }
     };

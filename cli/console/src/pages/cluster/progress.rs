@@ -149,7 +149,7 @@ fn table(v: &Visit, ongoing: &[OngoingReassignment], sizes: &ReplicaSizes) -> Ht
     };
     let cancel = |one: &OngoingReassignment| {
         let url = Url::new(CancelMoves::PATH).with("name", &one.topic).with("partition", one.partition);
-        html! { @if !v.console.is_read_only { a href=(url) { (v.t("Cancel…", "取消…")) } } }
+        html! { @if !v.console.is_read_only { a.action href=(url) { (v.t("Cancel…", "取消…")) } } }
     };
 
     Table::new(v, v.t("Moves", "迁移"), ongoing)

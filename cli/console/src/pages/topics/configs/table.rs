@@ -127,9 +127,9 @@ fn changes(v: &Visit, scope: &ConfigScope, row: &ConfigRow) -> Html {
         @if is_fixed && row.source != scope.source() {
             span.soft { (v.t("by restart", "需重启")) }
         } @else if !v.console.is_read_only {
-            a href=(url) aria-label=(tr!(v, "Change {name}", "修改 {name}")) { (v.t("Change…", "修改…")) }
+            a.action href=(url) aria-label=(tr!(v, "Change {name}", "修改 {name}")) { (v.t("Change…", "修改…")) }
             @if row.source == scope.source() {
-                " " a.aside href=(url.with("reset", "yes")) aria-label=(tr!(v, "Reset {name}", "重置 {name}")) {
+                " " a.action.aside href=(url.with("reset", "yes")) aria-label=(tr!(v, "Reset {name}", "重置 {name}")) {
                     (v.t("Reset…", "重置…"))
                 }
             }
