@@ -160,10 +160,9 @@ impl ClassicGroup {
         }
     }
 
-    /// Completes the join phase early if all members have rejoined. Does nothing in a rebalance that started from an
-    /// empty group, which has an initial delay.
+    /// Completes the join phase early if all members have rejoined. Does nothing during the initial delay.
     pub(crate) fn complete_join_if_due(&mut self, turn: &mut GroupTurn<'_>) {
-        let is_initial = self.previous_state() == ClassicState::Empty;
+        let is_initial = matches!(self.join_timer, JoinTimer::Initial { .. });
         if self.is(ClassicState::PreparingRebalance) && !is_initial && self.have_all_joined() {
             self.complete_join(turn);
         }
