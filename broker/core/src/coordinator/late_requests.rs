@@ -34,8 +34,8 @@ const KEYS_PER_GENERATION_MAX: usize = 100_000;
 /// been silent for this long has given up waiting for a response there.
 const REPLACED_AFTER: Duration = Duration::from_secs(2);
 
-/// How long after a late request the end of its stream may arrive, which normally takes at most one round trip.
-const CLOSE_DELAY_MAX: Duration = Duration::from_millis(250);
+/// How long after a late request the end of its stream may arrive. This allows for one retransmission.
+const CLOSE_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// The connection on which a request arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
