@@ -56,7 +56,7 @@ fn create_names(cluster: &Cluster) -> anyhow::Result<()> {
     });
     let request = CreateTopicsRequest { topics: topics.collect(), timeout_ms: 60_000, ..Default::default() };
     let mut client = cluster.client();
-    let created = call(client.connection(cluster.bootstrap())?, 7, &request)?;
+    let created = call(client.connection(cluster.broker(1).advertised())?, 7, &request)?;
     ensure!(created.topics.iter().all(|topic| topic.error_code == 0), "{created:?}");
     client.produce("t000", 0, &vec![b"unread".to_vec(); 3])?;
 
