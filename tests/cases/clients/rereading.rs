@@ -215,5 +215,7 @@ fn java_reads_an_aged_topic_and_seeks_back_after_its_coordinator_has_returned() 
 #[test]
 #[ignore = "long: further clients and frameworks"]
 fn java_reads_past_lost_records() {
-    check(&JAVA, lose_records, idle);
+    check(&JAVA[1..], lose_records, idle);
+    // With Fetch version 10, the position passes lost records at the end of the log only once another record follows.
+    check(&JAVA[..1], lose_records, |cluster| write(cluster, FILLER, FILLER));
 }
