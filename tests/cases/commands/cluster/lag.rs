@@ -56,7 +56,10 @@ fn slow_and_new_members(operator: &Operator, bootstrap: &str) -> anyhow::Result<
     })?;
     operator.sees(&[
         ("group why team --sample 100ms", 0, "one member lags: team-a (1 partition, 0 records/s, others 0)"),
-        ("status", 1, "team is 2 d behind on work: one member lags: team-a (1 partition)  odradek group why team\n"),
+        ("status", 1, "team is 2 d behind on work: one member lags: team-a (1 partition)  "),
+        ("status", 1, "  odradek group why team\n"),
+        // Its offsets were committed a moment ago, so it is not abandoned, however old its unread records are.
+        ("status", 1, "nightly is 1 d behind on work"),
         ("status --late 3d", 0, "all data is safe"),
         ("group describe fresh", 0, "lag          unknown\nbehind       unknown\n"),
         ("group describe fresh -o json", 0, r#""members":1,"lag":null,"lag_seconds":null"#),
