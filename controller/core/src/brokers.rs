@@ -219,6 +219,15 @@ impl Decider {
         let admission = admission_of(&request.features, &request.endpoints);
         let is_new = self.overlay.broker(request.broker_id).is_none();
         let refusal = |message| ApiError::new(ErrorCode::InvalidRegistration, message);
+        if is_new
+            && self.settings.requires_certificates
+            && let Some(listener) = admission.unguarded.first()
+        {
+            return Err(refusal(format!(
+                "The controllers require certificates, but this broker lacks ssl.client.auth, and would admit anybody on \
+                 {listener}. Add ssl.client.auth=required (or none, to admit anybody on purpose) to its config."
+            )));
+        }
         for (id, other) in self.overlay.broker_admissions() {
             admission.check_beside(id, &other).map_err(|missing| refusal(missing.to_string()))?;
             if is_new && let Some(listener) = other.unguarded.intersection(&admission.mutual).next() {

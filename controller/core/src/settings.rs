@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use odradek_common::ControllerId;
 use odradek_common::config::{
-    Authorization, BalanceConfig, ControllerConfig, GroupLimits, TokenSettings, TopicDefaults,
+    Authorization, BalanceConfig, ClientAuth, ControllerConfig, GroupLimits, TokenSettings, TopicDefaults,
 };
 use odradek_common::quota::QuotaWindows;
 
@@ -48,6 +48,8 @@ pub struct Settings {
     pub tokens: TokenSettings,
     /// `authorizer.class.name` and its options.
     pub authorization: Authorization,
+    /// True if the controller's listener has `ssl.client.auth=required`.
+    pub requires_certificates: bool,
 }
 
 impl Default for Settings {
@@ -70,6 +72,7 @@ impl Default for Settings {
             balance: BalanceConfig::default(),
             tokens: TokenSettings::default(),
             authorization: Authorization::Missing,
+            requires_certificates: false,
             mutation_windows: QuotaWindows::default(),
         }
     }
@@ -99,6 +102,8 @@ impl From<&ControllerConfig> for Settings {
             },
             tokens: config.security.tokens.clone(),
             authorization: config.security.authorization(),
+            requires_certificates: (config.security.listeners.iter())
+                .any(|listener| listener.tls.as_ref().is_some_and(|tls| tls.client_auth == ClientAuth::Required)),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use odradek_common::config::{BrokerConfig, CleanupPolicy, Overrides, STANDARD_AUTHORIZER};
 use odradek_common::{BrokerId, ErrorCode, Uuid};
-use odradek_controller_core::ApiError;
+use odradek_controller_core::{ApiError, Settings};
 use odradek_metadata::shared_configs::shared_features;
 use odradek_metadata::{ConfigResource, Delta, FeatureRange};
 
@@ -298,4 +298,9 @@ fn a_missing_client_auth_is_refused_whichever_broker_registers_first() {
         let refusal = join(&mut cluster, 2, second).expect_err("refused");
         assert!(refusal.to_string().contains(words), "{refusal}");
     }
+
+    let mut cluster = Cluster::new(Settings { requires_certificates: true, ..settings(&[]) });
+    let refusal = join(&mut cluster, 1, "unguarded").expect_err("refused");
+    assert!(refusal.message.contains("The controllers require certificates"), "{refusal}");
+    join(&mut cluster, 1, "mutual").expect("registered");
 }
