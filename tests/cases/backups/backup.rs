@@ -286,6 +286,38 @@ fn a_group_receives_all_records_of_a_refilled_log_in_a_cluster_with_the_old_id()
 }
 
 #[test]
+fn a_group_receives_all_records_of_a_log_that_was_refilled_in_the_same_cluster() {
+    for loses_disk in [false, true] {
+        spec(1, 1).run(|cluster| {
+            let dir = cluster.scratch("backups")?;
+            let shell = OperatorShell::new(cluster, &dir);
+            shell.ok(&[
+                "topic create jobs -p 1",
+                "perf produce jobs --records 5 --record-bytes 10",
+                "group reset-offsets read --topic jobs --to-offset 3 --execute",
+                "cluster backup saved",
+                "group delete read",
+            ])?;
+            if loses_disk {
+                let broker = cluster.broker(1);
+                broker.stop()?;
+                broker.log_dirs().iter().try_for_each(fs::remove_dir_all)?;
+                odradek_tests::cluster::format_storage(&cluster.cluster_id, &broker.config())?;
+                broker.start()?;
+                shell.ok(&["wait"])?;
+            } else {
+                shell.ok(&["topic delete jobs --purge --yes", "cluster restore saved --merge --without offsets"])?;
+            }
+            shell.ok(&["perf produce jobs --records 20 --record-bytes 10"])?;
+
+            shell.says("cluster restore saved --merge", 0, &["Offsets of 1 group", "skipped: read."])?;
+            ensure_eq!(cluster.cli().json("group describe read")?["partitions"][0]["committed"], 0);
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn a_restore_outlasts_the_active_controller() {
     spec(3, 1).run(|cluster| {
         let dir = cluster.scratch("backups")?;

@@ -6,6 +6,7 @@
 mod defaults;
 mod offsets;
 mod plan;
+mod refills;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -127,7 +128,7 @@ pub async fn restore(
     }
 
     let strays = unknown_strays(client, &warn).await?;
-    let beyond = offsets::fit(&mut brokers, options, &mut saved, &present, &strays).await?;
+    let beyond = offsets::fit(&mut admin, &mut brokers, options, &mut saved, &present, &strays).await?;
     if !options.merge {
         check_empty(&mut brokers, &saved, &present).await?;
     }

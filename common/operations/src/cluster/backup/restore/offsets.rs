@@ -1,21 +1,21 @@
 //! Keeps a restore from committing an offset beyond the end of its log. A group with such an offset would skip the new
-//! records below it, as soon as the log has grown past it. A log in another cluster than the backup's may have been
-//! refilled, so none of its records count as read. Timestamps cannot tell old records from new ones, because producers
-//! choose them.
+//! records below it, as soon as the log has grown past it. In a log that may have been refilled, no record
+//! counts as read.
 //!
 //! The offset is lowered instead of left out, because a group without one starts at the latest record by default.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use odradek_client::admin::PAGE;
-use odradek_client::backup::contents::{BackupHeader, ClusterContents, OffsetsEntry};
+use odradek_client::admin::{Admin, PAGE};
+use odradek_client::backup::contents::{ClusterContents, OffsetsEntry};
 use odradek_client::error::ClientError;
 use odradek_client::text::{counted, some_of};
 use odradek_proto::admin::OffsetPosition;
 
 use super::RestoreOptions;
 use super::plan::offsets_by_partition;
+use super::refills::RefilledLogs;
 use crate::cluster::BrokerClient;
 use crate::cluster::topics::logs;
 use crate::cluster::unserved::StrayHolders;
@@ -29,6 +29,7 @@ pub type GroupsBeyond = BTreeSet<(String, String)>;
 /// Finds the saved offsets beyond the logs that the cluster has or the restore creates empty, and lowers them unless
 /// `options` keeps them. Logs from the object store were checked by its survey, and [`fit_adopted`] checks stray logs.
 pub async fn fit(
+    admin: &mut Admin,
     brokers: &mut BrokerClient,
     options: &RestoreOptions,
     saved: &mut ClusterContents,
@@ -37,7 +38,7 @@ pub async fn fit(
 ) -> Result<GroupsBeyond, ClientError> {
     let counts = BTreeMap::from_iter(present.topics.iter().map(|topic| (&topic.id, topic.replicas.len())));
     let committed = offsets_by_partition(present);
-    let mut existing = BTreeSet::new();
+    let mut existing = BTreeMap::new();
     let mut ranges = LogRanges::new();
     for entry in &saved.offsets {
         for one in entry.partitions.iter().filter(|one| one.offset > 0) {
@@ -47,15 +48,20 @@ pub async fn fit(
             }
             let at = (entry.topic.clone(), one.partition);
             if counts.get(&entry.topic_id).is_some_and(|count| (one.partition as usize) < *count) {
-                existing.insert(at);
+                existing.insert(at, entry.topic_id.clone());
             } else if options.source.is_none() && !strays.contains_key(&entry.topic_id) {
                 ranges.insert(at, 0..0);
             }
         }
     }
-    ranges.extend(read_ranges(brokers, existing).await?);
-    if options.source.is_none() && is_another_cluster(&saved.header, &present.header) {
-        ranges.values_mut().for_each(|log| log.end = log.start);
+    ranges.extend(read_ranges(brokers, existing.keys().cloned().collect()).await?);
+    if options.source.is_none() && !existing.is_empty() {
+        let refilled = RefilledLogs::read(admin, &saved.header, &present.header).await?;
+        for (at, log) in &mut ranges {
+            if existing.get(at).is_some_and(|topic_id| refilled.contains(topic_id, at.1)) {
+                log.end = log.start;
+            }
+        }
     }
 
     // A file does not tell whether an existing log has the old records or new ones, so the group reads all of them.
@@ -65,13 +71,6 @@ pub async fn fit(
         lower(&mut saved.offsets, &ranges, lowered);
     }
     Ok(beyond)
-}
-
-/// Returns true if the cluster has another ID than the backup's, or has been formatted again since the backup.
-fn is_another_cluster(saved: &BackupHeader, present: &BackupHeader) -> bool {
-    // Backups in the object store have no origin. A file without one predates every cluster that knows its own.
-    let are_comparable = !present.origin.is_empty() && saved.interval_ms.is_none();
-    saved.cluster_id != present.cluster_id || are_comparable && saved.origin != present.origin
 }
 
 /// Lowers the offsets in the topics that have adopted stray logs, whose ends are unknown until they have leaders.
