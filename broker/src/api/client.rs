@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use odradek_broker_core::coordinator::RequestSource;
+use odradek_broker_core::coordinator::{RequestSource, Silence};
 use odradek_broker_core::peer_silence::PeerId;
 use odradek_common::security::Identity;
 use odradek_common::time::Instant;
@@ -60,8 +60,7 @@ pub struct Client {
     pub(super) fetch_session: HeldSession,
     /// When the connection became ready for requests.
     connected_at: Instant,
-    /// When the connection last had all the requests answered that it had received.
-    pub(crate) silent_since: Instant,
+    silence: Silence,
     /// Created by the first request that a coordinator may refuse as late.
     pub(crate) close_watch: Option<Arc<CloseWatch>>,
     /// When the connection's last request started.
@@ -96,7 +95,7 @@ impl Client {
             link: None,
             fetch_session: HeldSession::default(),
             connected_at: Instant::default(),
-            silent_since: Instant::default(),
+            silence: Silence::default(),
             close_watch: None,
             request_began: Instant::default(),
             next_request_by: None,
@@ -109,12 +108,21 @@ impl Client {
     /// Records when the connection became ready. Call it after the handshakes and before the first request.
     pub fn on_connected(&mut self, now: Instant) {
         self.connected_at = now;
-        self.silent_since = now;
+        self.silence = Silence::since(now);
+    }
+
+    /// Records that all the requests that the connection has received are answered.
+    pub(crate) fn on_answered(&mut self, now: Instant) {
+        if self.close_watch.as_ref().is_some_and(|watch| watch.take_proof_of_life()) {
+            self.silence = Silence::since(now);
+        } else {
+            self.silence.on_answered(self.request_began, now);
+        }
     }
 
     /// Describes the connection to a coordinator, so that it can recognise a late request.
     pub(super) fn connection(&mut self) -> ClientConnection {
-        let source = RequestSource::new(self.connected_at, self.silent_since, &self.context.client_id);
+        let source = RequestSource::new(self.connected_at, self.silence, &self.context.client_id);
         ClientConnection { source, close: self.close_watch.get_or_insert_default().clone() }
     }
 

@@ -550,7 +550,7 @@ impl Connection {
         self.meter.on_sent();
         // A request that has already arrived may have been delayed together with the answered ones.
         if self.queue.is_empty() && self.frames.next_api().is_none() {
-            self.client.silent_since = self.meter.last_reading();
+            self.client.on_answered(self.meter.last_reading());
         }
         self.client.busy_time().inspect(|busy| busy.stop(self.meter.last_reading()));
         if refused { Err(ConnectionEnd::Refused) } else { Ok(()) }

@@ -224,6 +224,40 @@ fn a_late_end_txn_is_refused_on_an_open_connection_that_was_replaced_after_a_tim
     });
 }
 
+/// After a timeout, TCP retransmits one segment, and the others a round trip later.
+#[test]
+fn a_late_end_txn_is_refused_after_the_response_to_another_late_request() {
+    one_broker().run(|cluster| {
+        let mut application = Application::start(cluster, || Ok(1))?;
+        let mut idle = connect(cluster, 1)?;
+        let mut abandoned = connect(cluster, 1)?;
+        application.succeed(&mut abandoned, AddPartitions)?;
+        std::thread::sleep(REQUEST_TIMEOUT);
+        let mut current = connect(cluster, 1)?;
+        application.succeed(&mut current, End { commits: true })?;
+        application.succeed(&mut current, AddPartitions)?;
+
+        abandoned.metadata(Some(&[TOPIC]), false)?;
+        let late = application.encode(&mut abandoned, End { commits: true }).frame();
+        abandoned.send_raw(&late)?;
+        std::thread::sleep(Duration::from_millis(50));
+        abandoned.close_sending()?;
+        let (_, response) = abandoned.receive()?;
+        ensure_eq!(error_after_throttle(&mut Reader(&response))?, ErrorCode::NotCoordinator);
+        await_state(cluster, "Ongoing")?;
+
+        // A live client with the same history is served, and does not wait 500 ms for each of these requests.
+        idle.metadata(Some(&[TOPIC]), false)?;
+        application.succeed(&mut idle, End { commits: false })?;
+        let began = std::time::Instant::now();
+        for request in [AddPartitions, End { commits: true }].repeat(10) {
+            application.succeed(&mut idle, request)?;
+        }
+        ensure!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+        Ok(())
+    });
+}
+
 #[test]
 fn a_member_seeks_backwards_on_any_of_its_connections() {
     one_broker().run(|cluster| {

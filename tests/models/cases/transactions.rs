@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::coordinator::memory_log::MemoryLog;
-use odradek_broker_core::coordinator::{LATE_REQUEST, RequestSource, Runtime, RuntimeConfig, Ticket};
+use odradek_broker_core::coordinator::{LATE_REQUEST, RequestSource, Runtime, RuntimeConfig, Silence, Ticket};
 use odradek_broker_core::transaction::{
     NamedPartition, Producer, Transaction, TransactionConfig, TransactionEffect, TransactionQuery, TransactionRequest,
     TransactionResponse, TransactionShard, TransactionState as Stage, TransactionVersion, TwoPhase,
@@ -383,7 +383,7 @@ impl TransactionWorld {
         connected_at: Instant,
         fate: ConnectionFate,
     ) -> Result<TransactionResponse, ErrorCode> {
-        let source = self.scope.checks_connections.then(|| (RequestSource::new(connected_at, connected_at, ID), fate));
+        let source = self.scope.checks_connections.then(|| (RequestSource::new(connected_at, Silence::since(connected_at), ID), fate));
         let version = self.scope.version;
         let id: Arc<str> = ID.into();
         match ask {

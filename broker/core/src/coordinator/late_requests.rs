@@ -37,18 +37,45 @@ const REPLACED_AFTER: Duration = Duration::from_secs(2);
 /// How long after a late request the end of its stream may arrive. This allows for one retransmission.
 const CLOSE_DELAY_MAX: Duration = Duration::from_millis(500);
 
+/// The times in which a connection had nothing to answer, and its client may have been waiting for delayed requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Silence {
+    /// When the connection last had all its requests answered.
+    since: Instant,
+    /// The start and the end of the last long silence. The request that ended it may have been delayed too, so its
+    /// response does not show that the client is still there.
+    last_long: Option<(Instant, Instant)>,
+}
+
+impl Silence {
+    pub fn since(since: Instant) -> Self {
+        Self { since, last_long: None }
+    }
+
+    /// Records that the connection has answered all its requests, of which the last had arrived at `asked_at`.
+    pub fn on_answered(&mut self, asked_at: Instant, now: Instant) {
+        if asked_at.saturating_since(self.since) >= REPLACED_AFTER {
+            self.last_long = Some((self.since, asked_at));
+        }
+        self.since = now;
+    }
+
+    fn includes(self, time: Instant) -> bool {
+        self.since < time || self.last_long.is_some_and(|(start, end)| start < time && time < end)
+    }
+}
+
 /// The connection on which a request arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestSource {
     connected_at: Instant,
-    /// When the connection last had all its requests answered. The client may have sent this request at any time since.
-    silent_since: Instant,
+    silence: Silence,
     client_id_hash: u64,
 }
 
 impl RequestSource {
-    pub fn new(connected_at: Instant, silent_since: Instant, client_id: &str) -> Self {
-        Self { connected_at, silent_since, client_id_hash: hash(client_id) }
+    pub fn new(connected_at: Instant, silence: Silence, client_id: &str) -> Self {
+        Self { connected_at, silence, client_id_hash: hash(client_id) }
     }
 }
 
@@ -132,11 +159,11 @@ impl NewestConnections {
 
         let is_older = source.connected_at < *newest;
         let is_silent_since_return = self.returned_at.is_some_and(|returned_at| {
-            source.silent_since < returned_at && now.saturating_since(returned_at) < REQUEST_DELAY_MAX
+            source.silence.includes(returned_at) && now.saturating_since(returned_at) < REQUEST_DELAY_MAX
         });
-        if !key.is_shared && newest.saturating_since(source.silent_since) >= REPLACED_AFTER {
+        if !key.is_shared && newest.saturating_since(source.silence.since) >= REPLACED_AFTER {
             ConnectionVerdict::Abandoned
-        } else if source.silent_since < *newest || is_silent_since_return {
+        } else if source.silence.includes(*newest) || is_silent_since_return {
             ConnectionVerdict::AbandonedIfClosed(CLOSE_DELAY_MAX)
         } else if is_older {
             // The client has used both connections at once. A pool does that all the time, and must not wait.
@@ -164,7 +191,7 @@ mod tests {
     /// fell silent, and the verdict.
     fn check(mut connections: NewestConnections, steps: &[(u64, &str, &str, [u64; 2], ConnectionVerdict)]) {
         for step @ &(now, key, client_id, [connected, silent], expected) in steps {
-            let source = RequestSource::new(second(connected), second(silent), client_id);
+            let source = RequestSource::new(second(connected), Silence::since(second(silent)), client_id);
             let key = if key == "init" { RetryKey::shared(key) } else { RetryKey::of(key) };
             assert_eq!(connections.judge(key, source, second(now)), expected, "{step:?}");
         }
@@ -221,10 +248,30 @@ mod tests {
     }
 
     #[test]
+    fn the_response_to_another_delayed_request_does_not_end_the_doubt() {
+        // The connection is opened at second 1, and a request arrives on it at second 40.
+        let mut silence = Silence::since(second(5));
+        silence.on_answered(second(40), second(42));
+        silence.on_answered(second(43), second(43));
+        let judge = |connections: &mut NewestConnections, connected, silence| {
+            connections.judge(RetryKey::of("end"), RequestSource::new(second(connected), silence, ""), second(43))
+        };
+
+        for (newer, expected) in [(3, POOLED), (35, DOUBTED), (41, POOLED)] {
+            let mut connections = NewestConnections::default();
+            judge(&mut connections, newer, Silence::since(second(newer)));
+            assert_eq!(judge(&mut connections, 1, silence), expected, "{newer}");
+        }
+        let mut returned = NewestConnections::default();
+        returned.on_returned(second(35));
+        assert_eq!(judge(&mut returned, 1, silence), DOUBTED);
+    }
+
+    #[test]
     fn memory_is_bounded() {
         let mut connections = NewestConnections::default();
         for key in 0..3 * KEYS_PER_GENERATION_MAX {
-            connections.judge(RetryKey::of(key), RequestSource::new(second(1), second(1), ""), second(1));
+            connections.judge(RetryKey::of(key), RequestSource::new(second(1), Silence::default(), ""), second(1));
         }
         assert_eq!(connections.current.len() + connections.previous.len(), 2 * KEYS_PER_GENERATION_MAX);
     }
