@@ -184,6 +184,13 @@ fn lose_records(cluster: &Cluster) -> anyhow::Result<Vec<&'static str>> {
     Ok(vec!["first", "second", "third", "last"])
 }
 
+/// The records are too young for the cleaner.
+fn lose_records_of_compacted_topic(cluster: &Cluster) -> anyhow::Result<Vec<&'static str>> {
+    let values = lose_records(cluster)?;
+    cluster.cli().ok(&format!("config set topic/{TOPIC} cleanup.policy=compact min.compaction.lag.ms=3600000"))?;
+    Ok(values)
+}
+
 fn move_coordinator_and_back(cluster: &Cluster) -> anyhow::Result<()> {
     move_leader(cluster, OFFSETS)?;
     move_leader(cluster, OFFSETS)?;
@@ -204,6 +211,11 @@ fn clients_read_an_aged_topic_and_seek_back_after_their_coordinator_has_returned
 #[test]
 fn clients_read_past_lost_records() {
     check(&WITHOUT_JVM, lose_records, idle);
+}
+
+#[test]
+fn kafka_go_reads_a_compacted_topic_that_has_lost_its_last_records_only_once() {
+    check(&["kafka-go"], lose_records_of_compacted_topic, idle);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use odradek_common::fs::File;
 use odradek_records::{BatchHeader, HEADER_BYTES};
 use parking_lot::Mutex;
 
-use crate::empty_batches::ClosingBatch;
+use crate::empty_batches::{ClosingBatch, stands_for_lost_records};
 use crate::error::LogError;
 use crate::log::Log;
 use crate::log::damage::{first_marked, marked_error};
@@ -44,6 +44,8 @@ pub struct ReadSlice {
     pub ends_at_empty_batch: bool,
     /// Set if no records follow in a consumer's read: a file of `len` bytes, to be sent instead of the segment's.
     pub closing_batch: Option<Arc<dyn File>>,
+    /// True if the closing batch stands for lost records, and is not one that compaction has emptied.
+    pub closes_lost_records: bool,
 }
 
 impl ReadSlice {
@@ -61,6 +63,7 @@ impl ReadSlice {
             has_records: false,
             ends_at_empty_batch: false,
             closing_batch: None,
+            closes_lost_records: false,
         }
     }
 
@@ -139,7 +142,7 @@ impl Log {
                 return self.before_hidden_batch(ReadSlice { from, ..slice });
             }
             let Some(last) = last_empty else { return Ok(ReadSlice::empty(from, slice.segment_base.0)) };
-            Ok(ReadSlice { len: HEADER_BYTES, closing_batch: Some(Arc::new(ClosingBatch::new(last))), ..slice })
+            Ok(ReadSlice { len: HEADER_BYTES, closing_batch: Some(Arc::new(ClosingBatch::new(last))), closes_lost_records: stands_for_lost_records(&last), ..slice })
         })
     }
 
@@ -271,6 +274,7 @@ impl Log {
                 has_records: located.has_records,
                 ends_at_empty_batch: false,
                 closing_batch: None,
+                closes_lost_records: false,
             });
         }
         Ok(ReadSlice::empty(from, self.active().base))

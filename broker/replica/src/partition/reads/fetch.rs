@@ -268,9 +268,9 @@ impl PartitionState {
         }
 
         if let Some(file) = slice.closing_batch {
-            // Without compaction, the batch stands for lost records, which no log of Kafka has. A response with nothing
-            // else makes kafka-go, which fetches with an old version, read the log again from its start.
-            if log.config().cleanup_compact || !params.is_before_version_11() {
+            // No log of Kafka has a batch that stands for lost records. A response with nothing else makes kafka-go,
+            // which fetches with an old version, read the log again from its start.
+            if !slice.closes_lost_records || !params.is_before_version_11() {
                 result.records = Some(FileRange { file, position: 0, len: slice.len, stream: None });
             }
             result.aborted = (params.reader == Reader::Client(Isolation::ReadCommitted)).then(Vec::new);
