@@ -364,6 +364,7 @@ impl ReplicaManager {
         tasks.spawn("log flush", flusher.clone().run_by_time(config.log.flush_check_interval_ms));
         tasks.spawn("idle files", maintenance.clone().close_idle_files(self.dirs.clone()));
         tasks.spawn("log directory failures", disks.clone().watch_failures());
+        tasks.spawn("free descriptors", disks.clone().watch_descriptors());
         tasks.spawn("unfinished log moves", moves.clone().resume_moves());
         tasks.spawn("logs that are not open", opener.clone().reopen());
 
@@ -707,6 +708,14 @@ impl ReplicaManager {
     /// Subscribes to the online log directories that reject client writes because they are full.
     pub fn full_directories(&self) -> watch::Receiver<Vec<Uuid>> {
         self.disks.full()
+    }
+
+    /// Returns the number of files that the logs would keep open if all partitions were in use.
+    pub fn files_wanted(&self) -> usize {
+        /// The active segment and its two indexes.
+        const FILES_PER_LOG: usize = 3;
+        let allowed = self.dirs.open_files().map_or(0, |files| files.count_max());
+        allowed.min(FILES_PER_LOG * self.partition_map.all().len())
     }
 
     /// Waits until no log directory is usable, and returns the failure of the first failed directory in the list.

@@ -38,7 +38,7 @@ pub(super) struct LogOpener {
     pub(super) partition_map: Arc<PartitionMap>,
     pub(super) store: Arc<LogStore>,
     fetchers: Arc<Fetchers>,
-    directories: Arc<ReplicaDirectories>,
+    pub(super) directories: Arc<ReplicaDirectories>,
     deletion: Arc<LogRemover>,
     repairs: Arc<dyn UnreadableLogs>,
     pub(super) held: HeldLogs,

@@ -80,8 +80,8 @@ fn check_listener(connections: &Connections, listener: &Arc<str>) {
         Some(connections) => {
             tracing::warn!(
                 event = "connections.full", ongoing = %listener, connections,
-                remedy = "close idle clients, or raise max.connections",
-                "the listener {listener} has reached max.connections: new clients wait"
+                remedy = "close idle clients, or raise max.connections and `ulimit -n`",
+                "the listener {listener} has reached max.connections, or the clients' share of the file descriptors: new clients wait"
             )
         }
         None => log::ended("connections.full", listener, format_args!("the listener {listener} accepts clients again")),

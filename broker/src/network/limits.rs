@@ -1,6 +1,7 @@
 //! Limits the number of connections and their creation rate. `max.connections` and `max.connection.creation.rate` apply
 //! to the broker or, with a prefix, to one listener. `max.connections.per.ip` and its overrides apply to one address.
-//! All are dynamic configs. Per-IP rate quotas are in `address_rates`.
+//! All are dynamic configs. Per-IP rate quotas are in `address_rates`. Clients also wait, as at `max.connections`, rather
+//! than take the file descriptors that the broker needs for itself.
 //!
 //! A dedicated inter-broker listener is "protected", as in Kafka's `ConnectionQuotas`: the broker-wide limits do not
 //! apply to it. If one of its connections exceeds `max.connections`, or that limit is lowered, the least recently used
@@ -38,6 +39,8 @@ pub(super) struct Connections {
     limits: LiveConfig,
     /// The inter-broker listener, which is exempt from broker-wide limits. `None` if it is the only listener.
     protected: Option<Arc<str>>,
+    /// Returns the number of descriptors that the logs need.
+    log_files: Box<dyn Fn() -> usize + Send + Sync>,
     open: Mutex<OpenConnections>,
     closed: Notify,
 }
@@ -125,6 +128,12 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest wait before the limits are checked again.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
+/// How often a full listener checks whether the limit of descriptors has been raised.
+const FULL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The descriptors for the threads of a process, its connections to other nodes, and files other than logs.
+const OWN_DESCRIPTORS: usize = 64;
+
 /// The limit that keeps a listener from accepting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ReachedLimit {
@@ -146,10 +155,22 @@ pub(super) struct ConnectionSlot {
 impl Connections {
     /// Creates the tracker. `listeners` names all listeners. The inter-broker listener is exempt from broker-wide
     /// limits, unless it is the only one.
-    pub fn new(world: World, limits: LiveConfig, listeners: &[Arc<str>]) -> Arc<Self> {
+    pub fn new(
+        world: World,
+        limits: LiveConfig,
+        listeners: &[Arc<str>],
+        log_files: impl Fn() -> usize + Send + Sync + 'static,
+    ) -> Arc<Self> {
         let inter_broker = &limits.file().inter_broker_listener;
         let protected = listeners.iter().find(|name| ***name == **inter_broker && listeners.len() > 1).cloned();
-        Arc::new(Self { world, limits, protected, open: Mutex::default(), closed: Notify::new() })
+        Arc::new(Self {
+            world,
+            limits,
+            protected,
+            log_files: Box::new(log_files),
+            open: Mutex::default(),
+            closed: Notify::new(),
+        })
     }
 
     /// Applies config changes for as long as the broker runs: resolves the hosts of per-IP overrides, closes excess
@@ -219,7 +240,7 @@ impl Connections {
             let config = limits.borrow_and_update().clone();
             let wait = match self.reached_limit(listener, &config) {
                 None => return,
-                Some(ReachedLimit::Connections) => WAIT_MAX,
+                Some(ReachedLimit::Connections) => FULL_INTERVAL,
                 Some(ReachedLimit::Rate(wait)) => {
                     tracing::warn!(
                         event = "connections.throttled", recurring = %listener,
@@ -247,8 +268,10 @@ impl Connections {
 
     fn is_full(&self, open: &OpenConnections, listener: &Arc<str>, config: &BrokerConfig) -> bool {
         let of_listener = open.per_listener.get(listener).copied().unwrap_or(0);
+        let affordable = self.world.net.descriptors_max().map(|limit| clients_share(limit, (self.log_files)()));
+        let of_broker_max = config.network.connections_max.min(affordable.unwrap_or(usize::MAX));
         own_limits(listener, config).connections_max.is_some_and(|max| of_listener >= max)
-            || (self.protected.as_ref() != Some(listener) && open.all.len() >= config.network.connections_max)
+            || (self.protected.as_ref() != Some(listener) && open.all.len() >= of_broker_max)
     }
 
     fn reached_limit(&self, listener: &Arc<str>, config: &BrokerConfig) -> Option<ReachedLimit> {
@@ -350,6 +373,11 @@ impl Connections {
     }
 }
 
+/// Returns how many of the process's descriptors its clients may have. No listener uses the last sixteenth.
+fn clients_share(limit: usize, log_files: usize) -> usize {
+    limit.saturating_sub(log_files + OWN_DESCRIPTORS + limit / 16).max(limit / 4)
+}
+
 fn own_limits(listener: &str, config: &BrokerConfig) -> ListenerLimits {
     config.listener_limits.get(listener).copied().unwrap_or_default()
 }
@@ -407,7 +435,7 @@ mod tests {
         let clients: Arc<str> = "CLIENTS".into();
         let brokers: Arc<str> = "BROKERS".into();
         let live = LiveConfig::new(Arc::new(config));
-        let connections = Connections::new(World::real(), live, &[clients.clone(), brokers.clone()]);
+        let connections = Connections::new(World::real(), live, &[clients.clone(), brokers.clone()], || 0);
         (connections, clients, brokers)
     }
 

@@ -74,7 +74,9 @@ impl Network {
     pub fn serve(world: &World, api: &Arc<Api>, listeners: Vec<BoundListener>) -> Self {
         let config = &api.config.network;
         let names: Vec<Arc<str>> = listeners.iter().map(|listener| listener.name.clone()).collect();
-        let connections = Connections::new(world.clone(), api.live.clone(), &names);
+        let own = Arc::downgrade(api);
+        let log_files = move || own.upgrade().map_or(0, |api| api.replicas.files_wanted());
+        let connections = Connections::new(world.clone(), api.live.clone(), &names, log_files);
         let limits = world.spawn("connection limits", connections.clone().follow());
 
         let request_bytes = config.queued_request_bytes_max.unwrap_or(config.request_memory());

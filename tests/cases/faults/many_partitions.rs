@@ -5,8 +5,9 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use odradek_tests::client::NewTopic;
+use odradek_tests::client::{Connection, NewTopic};
 use odradek_tests::cluster::Node;
+use odradek_tests::wire::Batch;
 use odradek_tests::{Cluster, Spec, ensure_eq, real, wait_for};
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
@@ -40,6 +41,12 @@ fn limit_descriptors(node: &Node, count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Opens `count` idle connections, or as many as the node and its listener's backlog take.
+fn leak_connections(node: &Node, count: usize) -> anyhow::Result<Vec<TcpStream>> {
+    let address: std::net::SocketAddr = node.address.parse()?;
+    Ok((0..count).map_while(|_| TcpStream::connect_timeout(&address, Duration::from_secs(5)).ok()).collect())
+}
+
 fn check_descriptors(cluster: &Cluster) -> anyhow::Result<()> {
     let (_, of_logs) = descriptors(cluster)?;
     ensure!(of_logs <= OPEN_FILES_MAX, "{of_logs} files of logs are open");
@@ -49,6 +56,56 @@ fn check_descriptors(cluster: &Cluster) -> anyhow::Result<()> {
         ensure!(all <= OPEN_FILES_MAX + OTHERS_MAX, "{all} descriptors");
         Ok(Some(()))
     })
+}
+
+#[test]
+fn leaked_connections_leave_the_descriptors_that_logs_need() {
+    const WIDE: i32 = 30;
+    const LIMIT: usize = 320;
+    Spec::new(1, 1).run(|cluster| {
+        let broker = cluster.broker(1);
+        cluster.client().create_topic(&NewTopic::new("wide", WIDE, 1))?;
+        let mut writer = Connection::open(&broker.address)?;
+        writer.api_versions()?;
+        limit_descriptors(broker, LIMIT)?;
+        let leaked = leak_connections(broker, LIMIT)?;
+        wait_for("clients wait", NOTICE_LIMIT, || Ok(broker.log_text().contains("connections.full").then_some(())))?;
+
+        for partition in 0..WIDE {
+            ensure_eq!(writer.produce("wide", partition, &Batch::of(&values("v", 1, 10)).encode(), 1)?.error, 0);
+        }
+        let (all, of_logs) = descriptors(cluster)?;
+        ensure!(of_logs >= WIDE as usize && all < LIMIT - LIMIT / 16, "{all} descriptors, {of_logs} of logs");
+        ensure!(!broker.log_text().contains("descriptors.exhausted"), "the broker has run out of descriptors");
+        drop(leaked);
+        cluster.client().produce("wide", 0, &values("after", 1, 10)).map(drop)
+    });
+}
+
+#[test]
+fn a_leader_without_descriptors_hands_over_and_delays_no_write() {
+    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+    Spec::new(1, 3).run(|cluster| {
+        // Broker 1 follows nothing, so it has no connection to the next leader.
+        let mut client = cluster.client();
+        client.create_topic(&NewTopic::assigned("t", &[&[1, 2, 3]]))?;
+        client.produce("t", 0, &values("before", 1, 10))?;
+        let pid = cluster.broker(1).pid().and_then(|pid| Pid::from_raw(pid as i32)).context("it runs")?;
+        let before = prlimit(Some(pid), Resource::Nofile, Rlimit { current: Some(3), ..getrlimit(Resource::Nofile) })?;
+
+        let mut other = Connection::open(&cluster.broker(2).address)?;
+        wait_for("broker 1 neither leads nor is waited for", Duration::from_secs(10), || {
+            let metadata = other.metadata(Some(&["t"]), false)?;
+            let partition = metadata.partition("t", 0).context("the partition")?;
+            Ok((partition.leader == 2 && !partition.isr.contains(&1)).then_some(()))
+        })?;
+        ensure_eq!(other.produce("t", 0, &Batch::of(&values("meanwhile", 1, 10)).encode(), -1)?.error, 0);
+
+        prlimit(Some(pid), Resource::Nofile, before)?;
+        cluster.client().wait_isr("t", 0, &[1, 2, 3])?;
+        ensure_eq!(cluster.client().read_all("t", 0, 0)?.len(), 2);
+        Ok(())
+    });
 }
 
 #[test]
@@ -124,9 +181,10 @@ fn neither_a_fetch_of_2000_partitions_nor_a_crowd_of_clients_takes_the_descripto
         let mut client = cluster.client();
         client.produce("wide", 0, &values("late", 1, 10))?;
         limit_descriptors(broker, descriptors(cluster)?.0 + 100)?;
-        let crowd = (0..120).map(|_| TcpStream::connect(&broker.address)).collect::<Result<Vec<_>, _>>()?;
-        wait_for("a refused client", NOTICE_LIMIT, || {
-            Ok(broker.log_text().contains("descriptors.exhausted").then_some(()))
+        let crowd = leak_connections(broker, 120)?;
+        wait_for("a client that is not served", NOTICE_LIMIT, || {
+            let log = broker.log_text();
+            Ok((log.contains("descriptors.exhausted") || log.contains("connections.full")).then_some(()))
         })?;
         for partition in (1..WIDE).step_by(100) {
             ensure_eq!(client.produce("wide", partition, &values("late", 1, 10))?, 2);

@@ -383,7 +383,10 @@ impl TransactionWorld {
         connected_at: Instant,
         fate: ConnectionFate,
     ) -> Result<TransactionResponse, ErrorCode> {
-        let source = self.scope.checks_connections.then(|| (RequestSource::new(connected_at, Silence::since(connected_at), ID), fate));
+        let source = self
+            .scope
+            .checks_connections
+            .then(|| (RequestSource::new(connected_at, Silence::since(connected_at), ID), fate));
         let version = self.scope.version;
         let id: Arc<str> = ID.into();
         match ask {

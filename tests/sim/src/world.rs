@@ -202,6 +202,10 @@ impl Net for SimNet {
             socket(stream, gate).map(crate::late_requests::intercept)
         })
     }
+
+    fn lacks_descriptors(&self) -> bool {
+        self.faults.take_descriptor().is_err()
+    }
 }
 
 impl Listener for SimListener {

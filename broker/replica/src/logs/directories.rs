@@ -88,15 +88,15 @@ impl ReplicaDirectories {
         }
     }
 
-    /// Makes a replica leave the ISR because its disk has no space for the log or for the leader's records. Otherwise
-    /// produce requests with `acks=all` would wait until it had lagged for `replica.lag.time.max.ms`. Does nothing if
-    /// no other replica is in sync.
+    /// Makes a replica leave the ISR because its disk has no space, or the process no descriptor, for the log or for
+    /// the leader's records. Otherwise produce requests with `acks=all` would wait until it had lagged for
+    /// `replica.lag.time.max.ms`. Does nothing if no other replica is in sync.
     pub fn leave_isr_without_room(&self, partition: &Partition) {
         if self.partition_map.is_in_sync_with_others(partition.id) {
             tracing::warn!(
                 event = "isr.left_full_disk", partition = %partition.name,
                 dir = partition.saved_dir().map(|dir| dir.path.display().to_string()),
-                "the disk is full: leaving the ISR"
+                "the disk is full, or no file descriptor is free: leaving the ISR"
             );
             self.report(partition.id, directory::LOST);
         }

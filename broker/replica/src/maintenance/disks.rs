@@ -8,9 +8,12 @@
 //!
 //! The logs of deleted topics are sacrificed first: a check deletes them as the free space approaches the marks, or
 //! earlier if that can prevent a disk usage alert. Strays are never deleted to make room.
+//!
+//! While the process has no free file descriptors, all directories are reported as full, so that other brokers lead.
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use odradek_broker_storage::{LogDir, LogDirs, Room};
@@ -72,6 +75,7 @@ pub struct DiskWatcher {
     failures: Arc<watch::Sender<u64>>,
     /// The online directories that reject client writes because they are full.
     full: watch::Sender<Vec<Uuid>>,
+    lacks_descriptors: AtomicBool,
 }
 
 /// The free space thresholds of a disk, in bytes. Below `soft`, client writes are rejected, and below `hard`, all
@@ -129,7 +133,18 @@ impl DiskWatcher {
             dir.on_failure(move || failures.send_modify(|count| *count += 1));
         }
         let full = watch::Sender::default();
-        Self { world, config, dirs, partition_map, checkpoints, moves, opener, failures, full }
+        Self {
+            world,
+            config,
+            dirs,
+            partition_map,
+            checkpoints,
+            moves,
+            opener,
+            failures,
+            full,
+            lacks_descriptors: AtomicBool::new(false),
+        }
     }
 
     /// Subscribes to the number of log directory failures.
@@ -186,6 +201,44 @@ impl DiskWatcher {
             reason,
             "the partitions of a log directory are offline"
         );
+    }
+
+    /// Lets other brokers do this one's work while it has no free descriptors, until the broker shuts down. The checks of
+    /// the directories cannot do that, because they may wait for a descriptor themselves.
+    pub async fn watch_descriptors(self: Arc<Self>) {
+        let mut has_lacked = false;
+        let mut departed = HashSet::new();
+        loop {
+            self.world.sleep_aligned(CHECK_INTERVAL).await;
+            let lacks_now = self.world.net.lacks_descriptors();
+            // One check is not enough, because closing idle files soon ends most shortages.
+            let lacks = std::mem::replace(&mut has_lacked, lacks_now) && lacks_now;
+            if self.lacks_descriptors.swap(lacks, Ordering::Relaxed) != lacks {
+                departed = HashSet::new();
+                self.publish_full();
+            }
+            if !lacks {
+                continue;
+            }
+
+            tracing::error!(
+                event = "descriptors.exhausted",
+                recurring = "replicas",
+                remedy = "raise `ulimit -n`",
+                "this process has run out of file descriptors: other in-sync replicas lead its partitions"
+            );
+            // A follower may be unable to connect to its leader, which would wait for it. One that rejoins has a
+            // connection, and leaves again only if an append fails.
+            let image = self.partition_map.image();
+            for partition in self.partition_map.all().iter() {
+                let registration = image.partition(partition.id.topic_id, partition.id.partition);
+                if registration.is_some_and(|found| found.leader != self.partition_map.local())
+                    && departed.insert(partition.id)
+                {
+                    self.opener.directories.leave_isr_without_room(partition);
+                }
+            }
+        }
     }
 
     /// Periodically checks a log directory's presence and free space, until the broker shuts down.
@@ -245,13 +298,17 @@ impl DiskWatcher {
             );
         }
 
-        let full: Vec<Uuid> = self.dirs.online().filter(|dir| dir.room() != Room::Enough).map(|dir| dir.id).collect();
-        self.full.send_if_modified(|known| {
-            let changed = *known != full;
-            *known = full;
-            changed
-        });
+        self.publish_full();
         is_close
+    }
+
+    fn publish_full(&self) {
+        self.full.send_if_modified(|known| {
+            let lacks_descriptors = self.lacks_descriptors.load(Ordering::Relaxed);
+            let full = self.dirs.online().filter(|dir| lacks_descriptors || dir.room() != Room::Enough);
+            let before = std::mem::replace(known, full.map(|dir| dir.id).collect());
+            before != *known
+        });
     }
 
     /// Removes the logs of deleted topics while the disk needs their space. Returns the free space afterwards, and

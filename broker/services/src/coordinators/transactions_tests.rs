@@ -40,7 +40,10 @@ impl ProducerIdBlocks for Blocks {
 /// A connection that is newer than every leadership.
 fn source() -> super::ClientConnection {
     let newest = odradek_common::time::Instant(u64::MAX);
-    super::ClientConnection { source: RequestSource::new(newest, Silence::since(newest), ""), close: Default::default() }
+    super::ClientConnection {
+        source: RequestSource::new(newest, Silence::since(newest), ""),
+        close: Default::default(),
+    }
 }
 
 /// The coordinators of one broker.

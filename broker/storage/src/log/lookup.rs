@@ -142,7 +142,12 @@ impl Log {
                 return self.before_hidden_batch(ReadSlice { from, ..slice });
             }
             let Some(last) = last_empty else { return Ok(ReadSlice::empty(from, slice.segment_base.0)) };
-            Ok(ReadSlice { len: HEADER_BYTES, closing_batch: Some(Arc::new(ClosingBatch::new(last))), closes_lost_records: stands_for_lost_records(&last), ..slice })
+            Ok(ReadSlice {
+                len: HEADER_BYTES,
+                closing_batch: Some(Arc::new(ClosingBatch::new(last))),
+                closes_lost_records: stands_for_lost_records(&last),
+                ..slice
+            })
         })
     }
 

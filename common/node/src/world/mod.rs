@@ -79,6 +79,14 @@ pub trait Net: Send + Sync {
     }
     /// Connects to `host:port`. Only the operating system's timeout applies, so wrap the call in `World::timeout`.
     fn connect(&self, host: &str, port: u16) -> BoxFuture<io::Result<Socket>>;
+    /// Returns the process's current limit of file descriptors, if it has one.
+    fn descriptors_max(&self) -> Option<usize> {
+        None
+    }
+    /// Returns true if the process, or the whole system, has no descriptors left for a few more sockets or files.
+    fn lacks_descriptors(&self) -> bool {
+        false
+    }
 }
 
 /// Connects to the first of a host's addresses that accepts. An unresponsive address delays the next attempt only

@@ -8,7 +8,7 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use odradek_common::fs::RealFs;
+use odradek_common::fs::{RealFs, is_out_of_descriptors};
 use odradek_common::time::{Instant, Now, Timestamp};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
@@ -72,13 +72,22 @@ impl Net for RealNet {
         let host = host.to_owned();
         Box::pin(async move { socket(ports::connect(&host, port).await?) })
     }
+
+    fn descriptors_max(&self) -> Option<usize> {
+        getrlimit(Resource::Nofile).current?.try_into().ok()
+    }
+
+    fn lacks_descriptors(&self) -> bool {
+        // Two pipes take four descriptors, as many as a partition's files and a connection, and touch no disk.
+        [io::pipe(), io::pipe()].iter().any(|pipe| pipe.as_ref().is_err_and(is_out_of_descriptors))
+    }
 }
 
 impl Listener for RealListener {
     fn accept(&self) -> Pin<Box<dyn Future<Output = io::Result<Socket>> + Send + '_>> {
         Box::pin(async move {
             let (stream, _) = self.0.accept().await?;
-            if is_reserved(stream.as_raw_fd(), getrlimit(Resource::Nofile).current) {
+            if is_reserved(stream.as_raw_fd()) {
                 return Err(Errno::MFILE.into());
             }
             socket(stream)
@@ -90,9 +99,10 @@ impl Listener for RealListener {
     }
 }
 
-/// Returns true if a descriptor is among the highest sixteenth below `limit`, which clients must leave to the node's
+/// Returns true if a descriptor is among the highest sixteenth below the limit, which clients must leave to the node's
 /// files and its own connections. The kernel assigns the lowest free number, so all below it are in use.
-fn is_reserved(descriptor: RawFd, limit: Option<u64>) -> bool {
+pub(super) fn is_reserved(descriptor: RawFd) -> bool {
+    let limit = getrlimit(Resource::Nofile).current;
     limit.is_some_and(|limit| u64::from(descriptor.unsigned_abs()) >= limit - limit / 16)
 }
 

@@ -5,7 +5,7 @@
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker, ready};
@@ -17,6 +17,7 @@ use rustix::net::{Shutdown, shutdown};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 
+use super::real::is_reserved;
 use super::receive_buffer::ReceiveBufferSizer;
 use super::round_trip::round_trip_time;
 use super::serving::ThreadMark;
@@ -67,7 +68,12 @@ impl RegisteredStream {
     /// the connection intact.
     #[cold]
     fn register_here(&mut self) -> io::Result<()> {
-        self.stream = TcpStream::from_std(self.stream.as_fd().try_clone_to_owned()?.into())?;
+        let duplicate = self.stream.as_fd().try_clone_to_owned()?;
+        if is_reserved(duplicate.as_raw_fd()) {
+            // The socket would move into the reserve, and leave its descriptor to the next client.
+            return Err(rustix::io::Errno::MFILE.into());
+        }
+        self.stream = TcpStream::from_std(duplicate.into())?;
         self.thread = ThreadMark::current();
         self.waiting.iter_mut().filter_map(Option::take).for_each(Waker::wake);
         Ok(())
