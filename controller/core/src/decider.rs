@@ -283,7 +283,7 @@ pub struct Decider {
     pub(crate) request_outcomes: RequestOutcomes,
     pub(crate) mutations: MutationQuotas,
     pub(crate) token_index: TokenIndex,
-    pub(crate) token_check_due: Instant,
+    pub(crate) tokens_checked: Option<Now>,
     pub(crate) kept_expiry: KeptTopicExpiry,
     pub(crate) balancer: BalanceState,
     /// The offset of the first entry whose proposal is delayed by a leader handover.
@@ -302,7 +302,7 @@ impl Decider {
             intact: restarted_elr_members(&image, &settings),
             mutations: MutationQuotas::new(settings.mutation_windows),
             token_index: TokenIndex::default(),
-            token_check_due: now,
+            tokens_checked: None,
             brokers_due: now + BROKERS_START_TIMEOUT,
             kept_expiry: KeptTopicExpiry::default(),
             balancer: BalanceState::new(&image, now),

@@ -39,6 +39,7 @@ pub mod balance;
 pub mod bootstrap;
 pub mod brokers;
 pub mod campaign;
+mod clock;
 pub mod configs;
 pub mod create_partitions;
 pub mod damage;

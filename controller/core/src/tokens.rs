@@ -16,6 +16,7 @@ use odradek_metadata::proto::{RemoveDelegationTokenRecord, record::Kind};
 use odradek_metadata::{Image, token_record};
 use odradek_sasl::token;
 
+use crate::clock::without_jump_since;
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
 
 /// The maximum number of delegation tokens. Clients need no ACL to create their own, and every node keeps all of them
@@ -179,14 +180,16 @@ impl Decider {
     /// Removes expired tokens. The check runs when the controller becomes active, and then every
     /// `delegation.token.expiry.check.interval.ms`.
     pub(crate) fn remove_expired_tokens(&mut self, draft: &mut Draft, now: Now) {
-        if now.instant < self.token_check_due {
+        let interval = self.settings.tokens.expiry_check_interval;
+        if self.tokens_checked.is_some_and(|checked| now.instant < checked.instant + interval) {
             return;
         }
-        let expired = self.overlay.delegation_tokens().filter(|token| check_alive(token, now.wall).is_err());
+        let wall = without_jump_since(self.tokens_checked.unwrap_or(now), now);
+        let expired = self.overlay.delegation_tokens().filter(|token| check_alive(token, wall).is_err());
         let expired: Vec<_> = expired.take(RECORDS_PER_REQUEST_MAX).map(|token| token.id.clone()).collect();
         // If the batch is full, the next tick continues with the rest.
         if expired.len() < RECORDS_PER_REQUEST_MAX {
-            self.token_check_due = now.instant + self.settings.tokens.expiry_check_interval;
+            self.tokens_checked = Some(now);
         }
         expired.iter().for_each(|id| self.remove_token(draft, id));
     }

@@ -1,8 +1,8 @@
 //! Purges deleted topics once the period in which they can be restored has passed.
 //!
-//! The wall clock decides as long as it is plausible. A clock that has jumped far ahead would purge every deleted
-//! topic, and a topic deleted during the jump would be kept for as long as the jump. For such topics, the period is
-//! measured on the monotonic clock, from when this controller first saw them.
+//! A topic is purged once this controller has known it as deleted for the whole period, by the monotonic clock. The
+//! wall clock only accounts for the time before that. A purge cannot be undone, so two readings of the wall clock
+//! must agree that the period is over: the current one, and the one from when the topic was first seen.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,12 +14,16 @@ use odradek_common::{ErrorCode, TopicId};
 use odradek_metadata::proto::{PurgeTopicRecord, record::Kind};
 use odradek_metadata::{ConfigResource, Image, KeptTopic};
 
+use crate::clock::without_jump_since;
 use crate::decider::{Decider, Draft, RECORDS_PER_REQUEST_MAX};
 
 const UNDELETE_MS: &str = "odradek.topic.undelete.ms";
 
 /// If the wall clock says that a deleted topic expired longer ago than this, the clock is assumed to be wrong.
 const OVERDUE_MAX: Duration = Duration::from_secs(30 * 86_400);
+
+/// How long a newly active controller waits before its wall clock can purge a topic, in case that clock is wrong.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(3_600);
 
 /// The maximum interval between two checks for expired deleted topics.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
@@ -33,7 +37,7 @@ const KEPT_PARTITIONS_MAX: usize = 1_000_000;
 pub(crate) struct KeptTopicExpiry {
     checked: Option<Instant>,
     /// When this controller first saw each deleted topic, keyed by the offset of the deletion and the topic ID.
-    first_seen: BTreeMap<(i64, TopicId), Instant>,
+    first_seen: BTreeMap<(i64, TopicId), Now>,
 }
 
 /// Returns how long a deleted topic stays restorable: the dynamic cluster config, or else the controller's setting at
@@ -74,7 +78,7 @@ impl Decider {
         let seen_before = std::mem::take(&mut expiry.first_seen);
         let mut partitions = 0;
         for kept in newest_first {
-            let first_seen = seen_before.get(&kept.order()).copied().unwrap_or(now.instant);
+            let first_seen = seen_before.get(&kept.order()).copied().unwrap_or(now);
             partitions += kept.topic.partitions().len();
             let period = undelete_period(kept, &self.overlay);
             let is_due = partitions > KEPT_PARTITIONS_MAX || is_expired(kept, first_seen, period, now);
@@ -90,8 +94,10 @@ impl Decider {
     }
 }
 
-fn is_expired(kept: &KeptTopic, first_seen: Instant, period: Duration, now: Now) -> bool {
-    let age = u64::try_from(now.wall.0.saturating_sub(kept.deleted_at.0)).map(Duration::from_millis);
+fn is_expired(kept: &KeptTopic, first_seen: Now, period: Duration, now: Now) -> bool {
+    let known_for = now.instant.saturating_since(first_seen.instant);
+    let wall = without_jump_since(first_seen, now);
+    let age = u64::try_from(wall.0.saturating_sub(kept.deleted_at.0)).map(Duration::from_millis);
     let overdue = age.ok().and_then(|age| age.checked_sub(period));
-    overdue.is_some_and(|overdue| overdue <= OVERDUE_MAX) || now.instant.saturating_since(first_seen) >= period
+    known_for >= period || known_for >= CONFIRMATION_TIME && overdue.is_some_and(|overdue| overdue <= OVERDUE_MAX)
 }

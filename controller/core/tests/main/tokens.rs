@@ -135,6 +135,10 @@ fn expired_tokens_are_removed_at_intervals_and_by_a_new_leader() {
     assert_eq!(left_at(&mut cluster, 150), 2);
     cluster.change_leader(with_key());
     assert_eq!(left_at(&mut cluster, 151), 1);
+
+    create(&mut cluster, 1_000_000, NewToken::default()).expect("created");
+    cluster.now = cluster.now + Duration::from_secs(60);
+    assert_eq!(left_at(&mut cluster, 2_000_000), 1, "the jump of the clock does not count");
 }
 
 #[test]

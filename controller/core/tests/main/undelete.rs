@@ -195,25 +195,32 @@ fn nothing_is_kept_without_a_period_or_on_request() {
 }
 
 #[test]
-fn a_deleted_topic_expires_by_a_plausible_clock_or_after_the_whole_period() {
-    let hour = Duration::from_secs(3_600);
-    let day = Duration::from_secs(86_400);
-    for (wall_ms, waited, is_kept) in [
-        (DAY_MS - 1, hour, true),
-        (DAY_MS, hour, false),
-        (20 * DAY_MS, hour, false),
-        (365 * DAY_MS, hour, true),
-        (365 * DAY_MS, day, false),
-        (-365 * DAY_MS, hour, true),
-        (-365 * DAY_MS, day, false),
+fn a_deleted_topic_expires_by_a_steady_clock_or_after_the_whole_period() {
+    const HOUR_MS: i64 = DAY_MS / 24;
+    let minute = Duration::from_secs(60);
+    let hour = 60 * minute;
+    // The wall clock when a new controller first sees the topic, and after it has waited.
+    for (first_ms, wall_ms, waited, is_kept) in [
+        (DAY_MS - HOUR_MS - 1, DAY_MS - 1, hour, true),
+        (DAY_MS - HOUR_MS, DAY_MS, hour, false),
+        (20 * DAY_MS, 20 * DAY_MS + HOUR_MS, hour, false),
+        (0, 10 * DAY_MS, minute, true),
+        (0, 10 * DAY_MS, 23 * hour, true),
+        (10 * DAY_MS, 10 * DAY_MS, minute, true),
+        (10 * DAY_MS, HOUR_MS, hour, true),
+        (365 * DAY_MS, 365 * DAY_MS, hour, true),
+        (365 * DAY_MS, 365 * DAY_MS, 24 * hour, false),
+        (0, -365 * DAY_MS, hour, true),
+        (0, -365 * DAY_MS, 24 * hour, false),
     ] {
         let (mut cluster, _, id) = deleted();
-        cluster.tick();
-        cluster.now = cluster.now + waited;
-        cluster.run(|decider, context| {
-            context.now = Now { wall: Timestamp(wall_ms), ..context.now };
-            decider.tick(context)
-        });
-        assert_eq!(cluster.image.kept_topic(id).is_some(), is_kept, "{wall_ms} ms by the clock, after {waited:?}");
+        for (pause, wall_ms) in [(Duration::ZERO, first_ms), (waited, wall_ms)] {
+            cluster.now = cluster.now + pause;
+            cluster.run(|decider, context| {
+                context.now = Now { wall: Timestamp(wall_ms), ..context.now };
+                decider.tick(context)
+            });
+        }
+        assert_eq!(cluster.image.kept_topic(id).is_some(), is_kept, "from {first_ms} to {wall_ms} ms in {waited:?}");
     }
 }
