@@ -151,6 +151,10 @@ impl Decider {
     }
 
     fn alter_incrementally(&self, draft: &mut Draft, change: &ConfigChange) -> Result<(), ApiError> {
+        // Long lists take time to edit and validate, during which the controller decides nothing else.
+        if !draft.has_room_for(0) {
+            return Err(too_large());
+        }
         let resource = &change.resource;
         let mut names = BTreeSet::new();
         if let Some((twice, _)) = change.operations.iter().find(|(name, _)| !names.insert(name.as_str())) {

@@ -284,7 +284,10 @@ fn a_request_stops_before_its_raft_entry_is_too_large_to_send() {
         changes.push(ConfigChange { resource: ConfigResource::topic(&*name), operations });
     }
 
-    let outcomes = cluster.run(|decider, context| decider.incremental_alter_configs(context, &changes, false));
+    // What no longer fits is not even validated.
+    let mut with_invalid = changes.clone();
+    with_invalid[599].operations[0].1 = set("no list");
+    let outcomes = cluster.run(|decider, context| decider.incremental_alter_configs(context, &with_invalid, false));
     let changed = outcomes.iter().take_while(|outcome| outcome.result.is_ok()).count();
     assert_eq!((changed * replicas.len()).div_ceil(1 << 20), 16, "{changed} topics");
     assert_eq!(cluster.records.len(), changed);
