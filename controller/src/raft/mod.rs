@@ -44,6 +44,7 @@ use std::time::Duration;
 use anyhow::Context;
 use odradek_common::config::HostPort;
 use odradek_controller_core::campaign::{CampaignTimer, leader_lease};
+use odradek_node::diagnostics::standstill::WorkProgress;
 use odradek_node::{Shutdown, World};
 use openraft::type_config::TypeConfigExt;
 use openraft::{Config, SnapshotPolicy};
@@ -120,6 +121,8 @@ pub struct RaftNode {
     pub leader_contact: Arc<tick_control::LeaderContact>,
     /// The `Instant` at which another controller last called this one, which proves that its port is reachable.
     pub called_at: Arc<AtomicU64>,
+    /// The decision that is being taken. A controller gives up its leadership if one does not end.
+    pub decisions: WorkProgress,
     /// Changes with the vote, the role, the leader or the membership, and closes when Raft stops. openraft's own
     /// channel would wake its receivers for every message from the leader.
     pub server_state: watch::Receiver<ServerMetrics>,
@@ -258,8 +261,9 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
     *campaigns.lock() = new_timer();
     let leader_contact = Arc::new(tick_control::LeaderContact::default());
     let (server_state_sender, server_state) = watch::channel(raft.server_metrics().borrow_watched().clone());
+    let decisions = WorkProgress::default();
     let tick_control = tick_control::TickControl {
-        standstill: tick_control::StandstillWatcher::new(&world, writes, options.dir.clone()),
+        standstill: tick_control::StandstillWatcher::new(&world, writes, decisions.clone(), options.dir.clone()),
         world,
         raft: raft.clone(),
         identity: identity.clone(),
@@ -280,6 +284,7 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
         view,
         leader_contact,
         called_at: Arc::default(),
+        decisions,
         server_state,
         campaigns,
         formation,

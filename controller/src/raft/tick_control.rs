@@ -29,6 +29,10 @@ use super::majority::successor;
 use super::roster::QuorumRoster;
 use super::types::{ServerMetrics, TypeConfig};
 
+/// One decision that takes this long counts as a stall. It is more than `STANDSTILL`, because a decision that is merely
+/// large would take as long on the next leader, and so never be committed.
+const DECISION_TIME_MAX: Duration = Duration::from_secs(10);
+
 /// The time of the leader's last AppendEntries message, which includes heartbeats. Written by the gRPC service, read by
 /// [`TickControl`].
 #[derive(Debug, Default)]
@@ -54,32 +58,45 @@ impl LeaderContact {
     }
 }
 
-/// Detects a stalled process: the decider's worker threads do not run, or the Raft log's writer is blocked on its disk.
+/// Detects a stalled process: the decider's worker threads do not run, one decision does not end, or the Raft log's writer
+/// is blocked on its disk.
 pub(super) struct StandstillWatcher {
     workers: WorkerProbe,
     writes: WorkProgress,
     writer: WorkWatcher,
+    decisions: WorkProgress,
+    decider: WorkWatcher,
     stands_still: bool,
     /// The directory of the log.
     dir: PathBuf,
 }
 
 impl StandstillWatcher {
-    pub fn new(world: &World, writes: WorkProgress, dir: PathBuf) -> Self {
-        Self { workers: WorkerProbe::new(world), writes, writer: WorkWatcher::default(), stands_still: false, dir }
+    pub fn new(world: &World, writes: WorkProgress, decisions: WorkProgress, dir: PathBuf) -> Self {
+        Self {
+            workers: WorkerProbe::new(world),
+            writes,
+            writer: WorkWatcher::default(),
+            decisions,
+            decider: WorkWatcher::default(),
+            stands_still: false,
+            dir,
+        }
     }
 
     /// Returns whether this process is stalled, and whether that has changed since the last check.
     fn check(&mut self, now: Instant) -> (bool, bool) {
         let writer = self.writer.stands_still(now, self.writes.under_way());
         let workers = self.workers.stand_still();
-        let before = std::mem::replace(&mut self.stands_still, writer || workers);
+        let decider = self.decider.duration(now, self.decisions.under_way()) >= DECISION_TIME_MAX;
+        let before = std::mem::replace(&mut self.stands_still, writer || workers || decider);
         if self.stands_still && !before {
             let part = if writer { "the writer of the Raft log" } else { "the decider's workers" };
+            let limit = if writer || workers { STANDSTILL } else { DECISION_TIME_MAX };
             tracing::error!(
                 event = "controller.stalled", ongoing = "", dir = %self.dir.display(),
                 remedy = "check the disk of this directory, and the load of the machine",
-                "{part} of this controller stalled for {STANDSTILL:?}: it neither leads nor stands for election"
+                "{part} of this controller stalled for {limit:?}: it neither leads nor stands for election"
             );
         } else if before && !self.stands_still {
             log::ended("controller.stalled", "", "this controller is no longer stalled");
@@ -189,5 +206,22 @@ impl TickControl {
             self.raft.trigger().elect(!is_alone).await?;
         }
         Ok(self.campaigns.lock().due())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_endless_decision_is_a_stall() {
+        let decisions = WorkProgress::default();
+        let mut watcher =
+            StandstillWatcher::new(&World::real(), WorkProgress::default(), decisions.clone(), PathBuf::new());
+        let at = |step| Instant(1) + Duration::from_millis(500) * step;
+        decisions.begin();
+        assert_eq!((0..30).find(|step| watcher.check(at(*step)).0), Some(20));
+        decisions.end();
+        assert_eq!(watcher.check(at(21)), (false, true));
     }
 }

@@ -40,6 +40,11 @@ impl WorkWatcher {
     /// Returns true if the current piece of work has run for at least `STANDSTILL`. `under_way` is its ID, or `None` if
     /// no work is running.
     pub fn stands_still(&mut self, now: Instant, under_way: Option<u64>) -> bool {
+        self.duration(now, under_way) >= STANDSTILL
+    }
+
+    /// Returns how long the piece of work with the ID `under_way` has run.
+    pub fn duration(&mut self, now: Instant, under_way: Option<u64>) -> Duration {
         let passed = self.checked_at.map_or(Duration::ZERO, |last| now.saturating_since(last)).min(CHECK_MAX);
         self.checked_at = Some(now);
         if under_way.is_none() || under_way != self.under_way {
@@ -48,7 +53,7 @@ impl WorkWatcher {
         } else {
             self.duration += passed;
         }
-        self.duration >= STANDSTILL
+        self.duration
     }
 }
 
