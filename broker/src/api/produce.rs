@@ -106,7 +106,7 @@ impl PendingProduce {
         let image = has_error.then(|| link.api.cache.image());
         draft.fill(results, image.as_deref().map(|image| Leaders::new(image, &context.listener)));
         if let Some(image) = image {
-            context.log_refused_writes(&image, &draft.topics);
+            context.log_refused_writes(&link.api.world, &image, &draft.topics);
             if draft.version < RETRIES_STORAGE_ERROR {
                 draft.replace_error(ErrorCode::KafkaStorageError, ErrorCode::NotLeaderOrFollower);
             }

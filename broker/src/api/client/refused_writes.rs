@@ -3,6 +3,8 @@
 use odradek_broker_services::schema_registry::validation_remedy;
 use odradek_common::ErrorCode;
 use odradek_metadata::Image;
+use odradek_node::problems::ProblemKind;
+use odradek_node::{World, report_problem};
 use odradek_wire::produce_response::TopicProduceResponse;
 
 use super::RequestContext;
@@ -10,7 +12,7 @@ use crate::api::produce::only_requests_retry;
 
 impl RequestContext {
     /// Logs the errors in the response to a produce request of this client.
-    pub(in crate::api) fn log_refused_writes(&self, image: &Image, topics: &[TopicProduceResponse]) {
+    pub(in crate::api) fn log_refused_writes(&self, world: &World, image: &Image, topics: &[TopicProduceResponse]) {
         for topic in topics {
             for response in topic.partition_responses.iter().filter(|response| response.error_code != 0) {
                 let error = ErrorCode::from_code(response.error_code);
@@ -27,6 +29,21 @@ impl RequestContext {
                     None => topic.name.to_string(),
                 };
 
+                // The cause may be this broker's clock, and then all writes to its partitions fail.
+                if error == ErrorCode::InvalidTimestamp {
+                    report_problem!(
+                        world,
+                        WARN,
+                        ProblemKind::ProduceTimestampRefused,
+                        recurring = "",
+                        [partition = format_args!("{name}-{}", response.index)],
+                        peer = self.peer,
+                        client_id = self.client_id,
+                        remedy = "check the clocks of this broker and of the producers",
+                        "writes fail with {error}, because their timestamps are too far from this broker's clock"
+                    );
+                    continue;
+                }
                 tracing::warn!(
                     event = "produce.refused", recurring = %error, grace_ms,
                     partition = format_args!("{name}-{}", response.index), peer = %self.peer,

@@ -146,6 +146,7 @@ problem_kinds! {
         TransactionStalled: event = "transaction.stalled",
     }
     None => {
+        ProduceTimestampRefused: event = "produce.timestamp_refused",
         RequestRackUnused: event = "request.rack_unused",
         RequestVersionRefused: event = "request.version_refused",
         SaslLoginFailed: event = "sasl.login_failed",

@@ -200,8 +200,12 @@ fn finding(kind: &'static str, subject: FindingSubject, problem: String, next: i
 fn of_refusal(refusal: &NodeTrouble) -> HealthNote {
     let NodeTrouble { node, kind, message, remedy, .. } = refusal;
     let text = format!("{} {}: {message}", node.kind, node.id);
-    let text = if *kind == Some(ProblemKind::RequestVersionRefused) { format!("{text}; {remedy}") } else { text };
+    let text = if is_refused_request(*kind) { format!("{text}; {remedy}") } else { text };
     HealthNote { kind: "refused", text, next_command: "odradek doctor client".to_owned() }
+}
+
+fn is_refused_request(kind: Option<ProblemKind>) -> bool {
+    matches!(kind, Some(ProblemKind::RequestVersionRefused | ProblemKind::ProduceTimestampRefused))
 }
 
 impl ClusterFacts {
@@ -287,13 +291,13 @@ impl ClusterFacts {
             next_command: "odradek broker strays".to_owned(),
         });
 
-        // Limit each kind separately, so that failed logins do not crowd out clients whose API versions are rejected.
+        // Limit each kind separately, so that failed logins do not crowd out clients whose requests are rejected.
         let (mut racks, others): (Vec<_>, Vec<_>) =
             self.refused_peers.iter().partition(|refusal| refusal.kind == Some(ProblemKind::RequestRackUnused));
-        let (versions, logins): (Vec<_>, Vec<_>) =
-            others.into_iter().partition(|refusal| refusal.kind == Some(ProblemKind::RequestVersionRefused));
+        let (requests, logins): (Vec<_>, Vec<_>) =
+            others.into_iter().partition(|refusal| is_refused_request(refusal.kind));
         let refused =
-            [versions, logins].into_iter().flat_map(|all| all.into_iter().take(REFUSALS_SHOWN)).map(of_refusal);
+            [requests, logins].into_iter().flat_map(|all| all.into_iter().take(REFUSALS_SHOWN)).map(of_refusal);
 
         // Each broker that such a consumer reads from reports the same cause.
         racks.sort_by_key(|trouble| &trouble.causes);

@@ -4,6 +4,7 @@ use std::io::{Error, ErrorKind};
 use std::path::Path;
 
 use odradek_broker_core::transaction::TRANSACTIONS_TOPIC;
+use odradek_common::ErrorCode;
 use odradek_common::fs::Fs as _;
 use odradek_node::problems::ProblemKind;
 use odradek_proto::admin::QuorumStatusRequest;
@@ -12,7 +13,7 @@ use odradek_test_disks::{Crash, Operation};
 use super::keys::TOPIC;
 use super::plain::{create_assigned, insist, send};
 use super::{Script, ask, broker};
-use crate::client::{Admin, BatchOptions, Client, RecordToSend, Transactional};
+use crate::client::{Admin, BatchOptions, Client, RecordToSend, RequestFailure, Transactional};
 use crate::cluster::Cluster;
 use crate::workload::RETRY_PAUSE;
 
@@ -32,6 +33,14 @@ pub(super) const SCRIPTS: &[Script] = &[
         brokers: 3,
         settings: &["transaction.state.log.num.partitions=1"],
         play: stalled_transaction,
+    },
+    Script {
+        name: "slow-clock",
+        about: "a leader's clock is two hours behind, so that it refuses all records",
+        controllers: 3,
+        brokers: 3,
+        settings: &[],
+        play: slow_clock,
     },
 ];
 
@@ -92,6 +101,21 @@ fn stalled_transaction(cluster: &mut Cluster<'_>) {
     until_reported(cluster, expected);
     cluster.release(&from, &to);
     until_reported(cluster, &[]);
+}
+
+fn slow_clock(cluster: &mut Cluster<'_>) {
+    create_assigned(cluster, TOPIC, &[1], &[("min.insync.replicas", "1")]);
+    cluster.skew(&broker(1), -2 * 3_600_000);
+    insist(cluster, "a record is refused", TOPIC, async |client| {
+        let batch = BatchOptions { acks: -1, records: vec![RecordToSend::of_value("early")], ..Default::default() };
+        match client.send(TOPIC, 0, &batch).await {
+            Err(RequestFailure::Kafka(ErrorCode::InvalidTimestamp)) => Ok(()),
+            Err(failure) => Err(failure),
+            Ok(offset) => panic!("a record from the future is accepted at offset {offset}"),
+        }
+    });
+    until_reported(cluster, &[("broker:1", ProblemKind::ProduceTimestampRefused)]);
+    cluster.skew(&broker(1), 0);
 }
 
 /// Waits until the quorum's status lists exactly these problems, each with its node.
