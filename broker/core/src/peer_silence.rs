@@ -17,9 +17,9 @@ const MARGIN: Duration = Duration::from_millis(100);
 /// The most by which the margin grows for a distant peer, which is consistently late whenever a fetch waits for its
 /// full time.
 const USUAL_DELAY_MAX: Duration = Duration::from_secs(1);
-/// How long an overdue peer is reported. After that, either the controller's own timeouts have expired, or the
-/// controller can still reach the peer.
-const REPORTED_MAX: Duration = Duration::from_secs(5);
+/// How long an overdue peer is reported. It leaves time for a controller failover, and for the new controller's probe of
+/// the peer's port.
+const REPORTED_MAX: Duration = Duration::from_secs(20);
 /// A fetch that completes at least this long before its maximum wait was ended by new records, not by timer inaccuracy.
 const EARLY_MIN: Duration = Duration::from_millis(50);
 /// How long replication counts as busy after a fetch was ended early by new records.
@@ -134,7 +134,7 @@ mod tests {
         let quiet = [fetched(&[0, 501])];
         assert_eq!(look(&quiet, 1_100), PeerSilence { next_overdue: Some(at(1_101)), ..PeerSilence::default() });
         assert_eq!(look(&quiet, 1_101), PeerSilence { silent: vec![PEER], ..PeerSilence::default() });
-        assert_eq!(look(&quiet, 6_101), PeerSilence::default());
+        assert_eq!(look(&quiet, 21_101), PeerSilence::default());
     }
 
     #[test]

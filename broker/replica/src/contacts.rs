@@ -120,7 +120,7 @@ mod tests {
         assert_eq!(contacts.silence(at(2)).silent, []);
         drop(reconnected);
         assert_eq!(contacts.silence(at(3)).silent, [follower]);
-        assert_eq!(contacts.silence(at(8)).silent, []);
+        assert_eq!(contacts.silence(at(23)).silent, []);
         assert!(!contacts.is_disconnected(follower));
     }
 }

@@ -138,6 +138,11 @@ pub enum Event {
     LeadersLeaveFullDirectories {
         partitions: usize,
     },
+    /// Leadership was moved away from a broker whose port accepts no connections, and which cannot be fenced.
+    LeadersLeaveSilentPort {
+        broker: BrokerId,
+        partitions: usize,
+    },
     /// Leaders whose replicas are marked as corrupt were replaced.
     LeadersLeaveCorruptReplicas {
         partitions: usize,
@@ -220,6 +225,12 @@ impl fmt::Display for Event {
             ),
             Self::LeadersLeaveFullDirectories { partitions } => {
                 write!(f, "{partitions} partition(s) get a new leader because their leader's log directory is full")
+            }
+            Self::LeadersLeaveSilentPort { broker, partitions } => {
+                write!(
+                    f,
+                    "{partitions} partition(s) get a new leader because a port of broker {broker} accepts no connections"
+                )
             }
             Self::LeadersLeaveCorruptReplicas { partitions } => {
                 write!(f, "{partitions} partition(s) get a new leader because their leader's replica is corrupt")

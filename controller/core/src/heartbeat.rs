@@ -19,6 +19,7 @@ use odradek_metadata::{BrokerRegistration, DirectoryId};
 
 use crate::damage::DamageReport;
 use crate::decider::{Context, Decider, Decision, Draft, Event};
+use crate::elections::{IsrDeparture, can_lead};
 use crate::liveness::{FenceReason, StreamId, TICK_INTERVAL, TICK_INTERVAL_MAX, Verdict};
 use crate::settings::Settings;
 
@@ -173,15 +174,26 @@ impl Decider {
         self.liveness.refused(broker, stream, now.instant);
     }
 
-    /// Fences a broker whose port has stopped accepting connections, if another broker still reports it, so that others
-    /// lead its partitions. Its next heartbeat unfences it, because a follower needs only outgoing connections.
+    /// Lets others lead the partitions of a broker whose port accepts no connections, if another broker still reports it.
+    ///
+    /// The broker is fenced unless that would take a partition offline. Its next heartbeat unfences it, because a
+    /// follower needs only outgoing connections.
     pub fn port_silent(&mut self, context: &mut Context<'_>, id: BrokerId, epoch: BrokerEpoch) -> Decision<()> {
         let mut draft = self.draft(context);
+        let led = draft.select_partitions_on(id, |partition| {
+            let can_take_over = |other: &BrokerId| *other != id && can_lead(&draft.image, partition, *other);
+            partition.leader == id && partition.isr.iter().any(can_take_over)
+        });
         if let Some(broker) = self.overlay.broker(id).filter(|broker| broker.epoch == epoch && !broker.fenced)
             && self.liveness.is_reported(id, context.now.instant)
-            && !draft.is_last_in_some_isr(id)
+            && !led.is_empty()
         {
-            draft.fence(broker, FenceReason::PortSilent, &self.settings);
+            if draft.is_last_in_some_isr(id) {
+                draft.event(Event::LeadersLeaveSilentPort { broker: id, partitions: led.len() });
+                draft.apply_departure_to_all(led, IsrDeparture::Clean(id), &self.settings);
+            } else {
+                draft.fence(broker, FenceReason::PortSilent, &self.settings);
+            }
         }
         self.decide(draft, ())
     }
@@ -194,6 +206,16 @@ impl Decider {
     /// Returns true if neither the other controllers nor most brokers reach this controller, so that it must step down.
     pub fn is_unreachable(&self, now: Instant) -> bool {
         self.liveness.is_uncalled(now) && self.liveness.misses_most_brokers(&self.overlay, now)
+    }
+
+    /// Returns the brokers that are about to be fenced for silence, if most brokers are late and another controller could
+    /// take over. If one of them is running, the fault is probably this controller's, and it should step down.
+    pub fn missed_brokers(&self, now: Instant) -> Vec<&BrokerRegistration> {
+        if self.liveness.called_at.is_none() || !self.liveness.misses_most_brokers(&self.overlay, now) {
+            return Vec::new();
+        }
+        let is_silent = |id| matches!(self.liveness.verdict(id, now), Verdict::Silent(_) | Verdict::Dead(_));
+        self.overlay.alive_brokers().filter(|broker| is_silent(broker.id)).map(|broker| &**broker).collect()
     }
 
     /// Returns when [`Decider::tick`] should next be called. Any other operation may bring this time forward.
@@ -230,7 +252,7 @@ impl Decider {
                 Verdict::ConnectionLost => FenceReason::ConnectionLost,
                 Verdict::ProcessGone => FenceReason::ProcessGone,
                 Verdict::Dead(_) | Verdict::Silent(_)
-                    if misses_most && self.liveness.may_be_cut_off_from(broker.id) =>
+                    if misses_most && self.liveness.may_be_cut_off_from(broker.id, now) =>
                 {
                     continue;
                 }

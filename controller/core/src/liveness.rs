@@ -19,7 +19,8 @@
 //!
 //! If most brokers fall silent together, the fault may be this controller's: a firewall that drops the packets to its
 //! port lets it keep leading, because Raft uses its outgoing connections. It then fences nobody for silence until
-//! another controller has reached it, and steps down if none does.
+//! another controller has reached it, and steps down if none does. It also steps down if it finds a silent broker running,
+//! because the firewall may drop only the packets of brokers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -51,6 +52,9 @@ const RIVALS_MAX: usize = 8;
 
 /// Controllers call each other every four seconds. One that has missed two such rounds counts as unreachable.
 const UNCALLED_MAX: Duration = Duration::from_secs(8);
+
+/// The time that this controller gets to probe the silent brokers and step down, before it fences most of the brokers.
+const PROBE_TIME: Duration = Duration::from_secs(1);
 
 /// The id of one stream between a broker and this controller. Later streams have greater ids.
 pub type StreamId = u64;
@@ -396,10 +400,12 @@ impl Liveness {
         all == 0 || 2 * late > all
     }
 
-    /// Returns true unless another controller has reached this one since the broker's heartbeat became late.
-    pub(crate) fn may_be_cut_off_from(&self, id: BrokerId) -> bool {
-        let late_from = self.brokers.get(&id).map(|broker| broker.last_heard + broker.silence_max(&self.limits) / 2);
-        self.called_at.is_some() && self.called_at < late_from
+    /// Returns true until another controller has reached this one since the broker's heartbeat became late, and this one
+    /// has had the time to probe the broker.
+    pub(crate) fn may_be_cut_off_from(&self, id: BrokerId, now: Instant) -> bool {
+        let (Some(broker), Some(called_at)) = (self.brokers.get(&id), self.called_at) else { return false };
+        let timeout = broker.silence_max(&self.limits);
+        called_at < broker.last_heard + timeout / 2 || now < broker.last_heard + timeout + PROBE_TIME
     }
 
     /// Returns true if the other controllers have not reached this one for too long.

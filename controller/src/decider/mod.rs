@@ -21,6 +21,7 @@
 mod forward;
 mod handle;
 mod handover;
+mod isolation;
 mod leadership;
 mod membership;
 mod task;

@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::DeciderOptions;
 use super::handle::{BatchNotes, BrokerSignal, DecisionRequest, NotActive, PendingDecision};
 use super::handover::{DecidedEntry, HandoverRoutes};
+use super::isolation::IsolationWatcher;
 use super::leadership::{EntryEvent, Leadership, Proposal, ProposalOutcome};
 use super::membership::MembershipRequest;
 use crate::raft::RaftNode;
@@ -36,9 +37,6 @@ const WAITING_MAX: usize = 4096;
 
 /// The size limit of a request's records. The rest of a Raft message is for the entry's notes and the entries before it.
 const RECORDS_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4 * 3;
-
-/// The pause between the attempts of an unreachable controller to transfer its leadership.
-const STEP_DOWN_INTERVAL: Duration = Duration::from_secs(4);
 
 /// An error after which this controller must stop.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +67,7 @@ pub struct DeciderTask {
     /// same term.
     balance_memory: Option<(u64, BalanceMemory)>,
     on_active: Option<oneshot::Sender<()>>,
-    next_step_down: Instant,
+    isolation: IsolationWatcher,
 }
 
 impl DeciderTask {
@@ -95,7 +93,7 @@ impl DeciderTask {
             unsettled: SelectAll::new(),
             balance_memory: None,
             on_active: None,
-            next_step_down: Instant::default(),
+            isolation: IsolationWatcher::default(),
         }
     }
 
@@ -308,7 +306,10 @@ impl DeciderTask {
         let now = self.world.now();
         let next_offset = leadership.next_offset;
         let mut context = Context { now, next_offset, rng: &mut self.rng, access: Access::default() };
-        decide(&mut leadership.decider, &mut context)
+        self.node.decisions.begin();
+        let decided = decide(&mut leadership.decider, &mut context);
+        self.node.decisions.end();
+        decided
     }
 
     async fn tick(&mut self, leadership: &mut Leadership) -> Result<(), FatalError> {
@@ -320,11 +321,7 @@ impl DeciderTask {
         let decision = self.with_context(leadership, |decider, context| decider.tick(context));
         self.commit(leadership, &before, PendingDecision::without_caller(decision).0).await?;
         self.count_processing(start);
-
-        if start >= self.next_step_down && leadership.decider.is_unreachable(start) {
-            self.next_step_down = start + STEP_DOWN_INTERVAL;
-            self.node.step_down().await;
-        }
+        self.isolation.check(&self.world, &self.node, &leadership.decider, start);
         Ok(())
     }
 

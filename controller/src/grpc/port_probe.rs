@@ -5,14 +5,15 @@
 //! counts only if the same port accepted one while the stream was open, because controllers may be unable to reach the
 //! address that a broker advertises.
 //!
-//! A broker whose port drops all packets still sends heartbeats. Its port is therefore also probed while another broker
-//! reports it as unresponsive.
+//! A broker whose port drops all packets still sends heartbeats. All its listeners are therefore probed while another
+//! broker reports it as unresponsive. A listener's silence counts only if most other brokers answer on the same listener.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::join_all;
 use odradek_common::{BrokerEpoch, BrokerId};
 use odradek_controller_core::StreamId;
 use odradek_metadata::{BrokerRegistration, Endpoint, Image};
@@ -32,8 +33,10 @@ const ATTEMPTS: usize = 8;
 /// Starts shorter than any of `Backoff`'s presets, because it delays a failover.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(256));
 
-/// A port is silent if this many connection attempts in a row time out. Other brokers report it for only five seconds.
+/// A port is silent if this many connection attempts in a row time out.
 const SILENT_ATTEMPTS: usize = 4;
+/// The most other brokers with which a silent one is compared.
+const COMPARED_MAX: usize = 3;
 
 /// Probes one broker's port during and after one liveness stream.
 #[derive(Clone)]
@@ -83,14 +86,17 @@ impl PortProbe {
         });
     }
 
-    /// Probes the port of a broker that another one reports, and notifies the decider if it has become silent.
+    /// Probes the ports of a broker that another one reports, and notifies the decider if one of them is silent.
     pub fn check_silence(self, decider: DeciderHandle, broker: BrokerId, epoch: BrokerEpoch) {
-        let Some((host, port)) = self.address(broker) else { return };
-        if !self.was_reachable.load(Ordering::Relaxed) || self.is_checking_silence.swap(true, Ordering::Relaxed) {
+        let image = self.view.image();
+        let Some(own) = image.broker(broker).map(|broker| broker.endpoints.clone()) else { return };
+        if self.is_checking_silence.swap(true, Ordering::Relaxed) {
             return;
         }
+        let others = image.alive_brokers().filter(|other| other.id != broker).take(COMPARED_MAX);
+        let others = Vec::from_iter(others.flat_map(|other| other.endpoints.iter().cloned()));
         self.world.clone().spawn("port silence", async move {
-            if is_silent(&self.world, &host, port).await {
+            if has_silent_listener(&self.world, &own, &others).await {
                 // If this controller is no longer active, its successor decides.
                 let _ = decider.decide(move |decider, context| decider.port_silent(context, broker, epoch)).await;
             }
@@ -129,13 +135,25 @@ async fn becomes_refused(world: &World, host: &str, port: u16) -> bool {
     false
 }
 
-async fn is_silent(world: &World, host: &str, port: u16) -> bool {
+async fn has_silent_listener(world: &World, own: &[Endpoint], others: &[Endpoint]) -> bool {
+    join_all(own.iter().map(|endpoint| is_silent(world, endpoint, others))).await.contains(&true)
+}
+
+/// Returns true if `endpoint` keeps timing out, although most of the `others` with the same listener name answer.
+async fn is_silent(world: &World, endpoint: &Endpoint, others: &[Endpoint]) -> bool {
     for _ in 0..SILENT_ATTEMPTS {
-        if !connect(world, host, port).await.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+        if failure_of(world, endpoint).await != Some(io::ErrorKind::TimedOut) {
             return false;
         }
     }
-    true
+    let alike = others.iter().filter(|other| other.listener == endpoint.listener);
+    let failures = join_all(alike.map(|other| failure_of(world, other))).await;
+    let answers = failures.iter().filter(|failure| matches!(failure, None | Some(io::ErrorKind::ConnectionRefused)));
+    2 * answers.count() > failures.len()
+}
+
+async fn failure_of(world: &World, endpoint: &Endpoint) -> Option<io::ErrorKind> {
+    connect(world, &endpoint.host, endpoint.port).await.err().map(|error| error.kind())
 }
 
 async fn connect(world: &World, host: &str, port: u16) -> io::Result<Socket> {
@@ -144,8 +162,9 @@ async fn connect(world: &World, host: &str, port: u16) -> io::Result<Socket> {
 
 #[cfg(test)]
 mod tests {
+    use odradek_common::config::SecurityProtocol;
     use odradek_common::time::{Instant, Now};
-    use odradek_node::world::{BoxFuture, Clock};
+    use odradek_node::world::{BoxFuture, Clock, Listener, Net};
 
     use super::*;
 
@@ -159,6 +178,45 @@ mod tests {
 
         fn sleep_until(&self, _: Instant) -> BoxFuture<()> {
             Box::pin(std::future::pending())
+        }
+    }
+
+    /// Drops the packets to these addresses. All others answer, with a refusal.
+    struct Firewall(&'static [(&'static str, u16)]);
+
+    impl Net for Firewall {
+        fn bind(&self, _: &str, _: u16) -> BoxFuture<io::Result<Box<dyn Listener>>> {
+            unreachable!("a probe only connects")
+        }
+
+        fn connect(&self, host: &str, port: u16) -> BoxFuture<io::Result<Socket>> {
+            let is_dropped = self.0.iter().any(|dropped| dropped.0 == host && dropped.1 == port);
+            let kind = if is_dropped { io::ErrorKind::TimedOut } else { io::ErrorKind::ConnectionRefused };
+            Box::pin(async move { Err(kind.into()) })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_silent_listener_counts_if_the_other_brokers_answer_on_it() {
+        let endpoints = |host: &str| {
+            [("CLIENTS", 9092), ("INTERNAL", 9094)].map(|(listener, port)| Endpoint {
+                listener: listener.to_owned(),
+                host: host.to_owned(),
+                port,
+                security_protocol: SecurityProtocol::Plaintext,
+            })
+        };
+        let others = [endpoints("b"), endpoints("c")].concat();
+        for (firewall, expected) in [
+            (Firewall(&[]), false),
+            (Firewall(&[("a", 9094)]), true),
+            (Firewall(&[("a", 9092), ("b", 9092), ("c", 9092)]), false),
+            (Firewall(&[("a", 9092), ("b", 9092), ("c", 9092), ("a", 9094)]), true),
+            (Firewall(&[("a", 9094), ("b", 9094)]), false),
+        ] {
+            let dropped = firewall.0;
+            let world = World { net: Arc::new(firewall), ..World::real() };
+            assert_eq!(has_silent_listener(&world, &endpoints("a"), &others).await, expected, "{dropped:?}");
         }
     }
 

@@ -78,6 +78,12 @@ pub fn log_decision(world: &World, events: &[Event]) {
             Event::LeadersLeaveFullDirectories { partitions } => {
                 tracing::warn!(event = "election.full_disk", partitions, "{event}")
             }
+            Event::LeadersLeaveSilentPort { partitions, .. } => tracing::warn!(
+                event = "election.silent_port",
+                partitions,
+                remedy = "check the firewall in front of that broker's listeners",
+                "{event}"
+            ),
             Event::LeadersLeaveCorruptReplicas { partitions } => {
                 tracing::warn!(event = "election.corrupt_replica", partitions, "{event}")
             }

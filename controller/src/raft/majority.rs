@@ -70,7 +70,7 @@ impl RaftNode {
             recurring = "",
             successor,
             remedy = "check the firewall in front of this controller's port, and its DNS record",
-            "neither controllers nor brokers reach this controller, so it transfers its leadership"
+            "most brokers do not reach this controller, so it transfers its leadership"
         );
         // An error means that Raft has stopped, which the decider reports.
         let _ = self.raft.trigger().transfer_leader(successor).await;

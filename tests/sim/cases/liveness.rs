@@ -110,6 +110,16 @@ fn a_transaction_that_stays_prepared_is_reported() {
 }
 
 #[test]
+fn a_broker_that_refuses_writes_by_its_clock_is_reported() {
+    play("slow-clock");
+}
+
+#[test]
+fn no_firewall_stalls_the_cluster() {
+    play("firewalls");
+}
+
+#[test]
 fn no_node_that_half_works_stalls_the_cluster() {
     play("half-working-nodes");
 }

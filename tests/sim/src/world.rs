@@ -92,6 +92,8 @@ impl Gate {
 pub struct SocketFaults {
     /// While this is shut, nothing arrives at the node's ports. Its outgoing connections work.
     pub ports: Arc<Gate>,
+    /// While this is shut, nothing from brokers arrives at the node's ports.
+    pub ports_for_brokers: Arc<Gate>,
     /// While this is set, the node can neither open nor accept a connection.
     pub lacks_descriptors: AtomicBool,
     /// Host names that this node resolves to another machine.
@@ -214,7 +216,11 @@ impl Listener for SimListener {
             self.faults.take_descriptor()?;
             let ports = self.faults.ports.clone();
             let (stream, _) = self.gate.clone().pass(ports.clone().pass(self.listener.accept())).await?;
-            let accepted = socket(stream, self.gate.clone())?;
+            let mut accepted = socket(stream, self.gate.clone())?;
+            if turmoil::reverse_lookup(accepted.peer.ip()).is_some_and(|host| host.starts_with("broker-")) {
+                let gate = self.faults.ports_for_brokers.clone();
+                accepted.reader = Box::new(GatedReader { reader: accepted.reader, gate });
+            }
             Ok(Socket { reader: Box::new(GatedReader { reader: accepted.reader, gate: ports }), ..accepted })
         })
     }

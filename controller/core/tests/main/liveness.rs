@@ -220,3 +220,19 @@ fn one_silent_broker_is_fenced_without_a_call_from_another_controller() {
     cluster.pass(4 * SECOND, &mut [two]);
     assert_eq!(cluster.fenced(), [1]);
 }
+
+#[test]
+fn a_controller_that_only_controllers_reach_has_time_to_probe_the_brokers() {
+    let (mut cluster, mut brokers) = Cluster::with_brokers(3);
+    let [one, two, three] = &mut brokers[..] else { panic!("three") };
+    cluster.create_on("t", &[1, 2, 3]);
+    cluster.pass(10 * SECOND, &mut [one, two, three]);
+    cluster.pass(2 * SECOND, &mut []);
+    cluster.decider.set_called_at(Some(cluster.now));
+    assert_eq!(cluster.decider.missed_brokers(cluster.now).len(), 0);
+    cluster.pass(Duration::from_millis(1_800), &mut []);
+    assert_eq!(cluster.decider.missed_brokers(cluster.now).len(), 3);
+    assert!(cluster.fenced().is_empty());
+    cluster.pass(Duration::from_millis(400), &mut []);
+    assert_eq!(cluster.fenced(), [1, 2]);
+}

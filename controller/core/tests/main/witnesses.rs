@@ -133,3 +133,16 @@ fn a_reported_broker_whose_port_is_silent_loses_its_leaderships() {
     assert_eq!(cluster.state("t"), "leader 2 isr [2,3]");
     assert!(!cluster.beat(&mut one).expect("registered").is_fenced, "it may still follow");
 }
+
+#[test]
+fn a_topic_with_one_replica_keeps_no_other_leadership_behind_a_silent_port() {
+    let (mut cluster, [one, two, three]) = busy_cluster();
+    cluster.create_on("single", &[1]);
+    cluster.create_on("followed", &[2, 1, 3]);
+    run(&mut cluster, 1_000, &[&one, &two, &three], Some(&one));
+    cluster.run(|decider, context| decider.port_silent(context, one.id, one.epoch));
+    let states = ["t", "single", "followed"].map(|topic| cluster.state(topic));
+    assert_eq!(states, ["leader 2 isr [2,3]", "leader 1 isr [1]", "leader 2 isr [2,1,3]"]);
+    cluster.run(|decider, context| decider.port_silent(context, one.id, one.epoch));
+    assert!(cluster.records.is_empty(), "a lasting report changes nothing more");
+}

@@ -25,6 +25,7 @@ const fn script(name: &'static str, about: &'static str, play: fn(&mut Cluster<'
 
 pub(super) const SCRIPTS: &[Script] = &[
     script("half-working-nodes", "one node at a time half works, or its name leads to another one", half_working_nodes),
+    script("firewalls", "a firewall drops only brokers, or covers a broker and the active controller", firewalls),
     script("failing-nodes", "one node at a time dies, freezes, is cut off or has a full disk", failing_nodes),
     script("any-single-fault", "the seed draws faults of one node or link, and their victims", any_single_fault),
 ];
@@ -76,6 +77,34 @@ fn half_working_nodes(cluster: &mut Cluster<'_>) {
     survive(cluster, timed.map(|(fault, time)| (fault, fault, time)));
 }
 
+fn firewalls(cluster: &mut Cluster<'_>) {
+    under_probes(cluster, |cluster| {
+        let [active, ..] = roles(cluster);
+        cluster.note(format_args!("nothing from brokers arrives at the port of {active}"));
+        cluster.sockets(&active).ports_for_brokers.shut();
+        cluster.run_for(FAULT_TIME);
+        cluster.sockets(&active).ports_for_brokers.open();
+        await_recovery(cluster);
+
+        // On a combined node, one firewall covers both.
+        let leader = first_leader(cluster);
+        let [active, ..] = roles(cluster);
+        let of_controller = faults::start(cluster, Fault::ClosedPort, Some(&active)).expect("the controller runs");
+        assert!(faults::on(cluster, Fault::ClosedPort, &leader, FAULT_TIME), "{leader} runs");
+        of_controller.end(cluster);
+        await_recovery(cluster);
+
+        // Each broker is now the only replica of some partition, and so cannot be fenced without harm.
+        let scratch = Topic { name: "scratch", replicas: 1, configs: &[], ..TOPIC };
+        let hosts = cluster.bootstrap();
+        let history = cluster.history.clone();
+        cluster.client(move |world| workload::create_topic(world, hosts, scratch, history));
+        cluster.run_for(Duration::from_secs(2));
+        let leader = first_leader(cluster);
+        apply(cluster, Fault::ClosedPort, &leader, FAULT_TIME);
+    });
+}
+
 fn failing_nodes(cluster: &mut Cluster<'_>) {
     let faults = [
         (Fault::KillBroker, Fault::KillController),
@@ -103,15 +132,20 @@ fn any_single_fault(cluster: &mut Cluster<'_>) {
 fn survive(cluster: &mut Cluster<'_>, rows: impl Iterator<Item = (Fault, Fault, Duration)>) {
     under_probes(cluster, |cluster| {
         for (of_broker, of_controller, time) in rows {
-            let leader = insist(cluster, "the leader is known", TOPIC.name, async |client| {
-                let leader = client.leaders.get(&0).map(|leader| leader.broker).filter(|leader| *leader >= 0);
-                leader.ok_or(RequestFailure::Kafka(odradek_common::ErrorCode::LeaderNotAvailable))
-            });
-            apply(cluster, of_broker, &broker(leader), time);
+            let leader = first_leader(cluster);
+            apply(cluster, of_broker, &leader, time);
             let [active, ..] = roles(cluster);
             apply(cluster, of_controller, &active, time);
         }
     });
+}
+
+/// Returns the name of the broker that leads the first partition.
+fn first_leader(cluster: &mut Cluster<'_>) -> String {
+    broker(insist(cluster, "the leader is known", TOPIC.name, async |client| {
+        let leader = client.leaders.get(&0).map(|leader| leader.broker).filter(|leader| *leader >= 0);
+        leader.ok_or(RequestFailure::Kafka(odradek_common::ErrorCode::LeaderNotAvailable))
+    }))
 }
 
 /// Runs `disturb` while probes check the progress of each kind of work.
