@@ -23,7 +23,7 @@ use odradek_wire::own;
 
 use super::BrokerClient;
 use crate::insight::group_watch::{GroupWatch, LogFacts, has_commits};
-use crate::insight::lag::{GroupFacts, GroupLag, OpenTransaction, OpenTransactions};
+use crate::insight::lag::{GroupFacts, GroupLag, OpenTransaction, OpenTransactions, earliest_position};
 
 const FETCHES_AT_ONCE: usize = 4;
 /// A cached record timestamp is read again after this time, because compaction may remove the record without moving the
@@ -318,7 +318,7 @@ fn first_unread(
 /// Returns the oldest open transaction of each partition with unread records. Errors are ignored, because they only
 /// make the explanation of the lag less complete.
 async fn open_transactions(relay: &Relay, groups: &BTreeMap<String, DescribeGroupResponse>) -> OpenTransactions {
-    let unread = groups.values().flat_map(|group| &group.offsets).filter(|one| is_unread(one));
+    let unread = groups.values().flat_map(|group| &group.offsets).filter(|one| is_unread(one) || one.uncommitted > Some(0));
     let unread: BTreeSet<_> = unread.map(|one| (&one.topic, one.partition)).collect();
     let topics = unread
         .into_iter()
@@ -345,8 +345,8 @@ async fn open_transactions(relay: &Relay, groups: &BTreeMap<String, DescribeGrou
 async fn find_reached(relay: &Relay, open: &mut OpenTransactions, groups: &BTreeMap<String, DescribeGroupResponse>) {
     let before = groups.values().flat_map(|group| &group.offsets).filter_map(|one| {
         let end = open.get(&(one.topic.clone(), one.partition))?.first_offset;
-        let committed = one.committed.filter(|committed| *committed < end)?;
-        Some(((partition(one), committed), GroupOffset { log_end: Some(end), ..one.clone() }))
+        let committed = earliest_position(one).filter(|position| *position < end)?;
+        Some(((partition(one), committed), GroupOffset { committed: Some(committed), log_end: Some(end), ..one.clone() }))
     });
     let before = BTreeMap::from_iter(before);
     let (found, _) = next_timestamps(relay, before.values().collect(), Isolation::ReadCommitted).await;

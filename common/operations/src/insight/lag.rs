@@ -114,7 +114,9 @@ pub enum LagReason {
         rate: Option<u64>,
         others_rate: Option<u64>,
     },
+    /// The partition that lags most has not advanced, whatever the others do.
     Stalled {
+        partition: i32,
         observed_ms: i64,
     },
     TooSlow {
@@ -251,6 +253,11 @@ pub fn longest_ms(offsets: &[GroupOffset]) -> Option<i64> {
     // An age of 0 is not trustworthy if another partition has no committed offset, or the unread records were deleted.
     let is_doubtful = |one: &GroupOffset| one.lag.map_or(one.log_end > Some(0), |lag| lag > 1);
     longest.filter(|age| *age > 0 || !offsets.iter().any(is_doubtful))
+}
+
+/// Returns the offset from which the group reads at the earliest: the committed one, or else the log start offset.
+pub(crate) fn earliest_position(offset: &GroupOffset) -> Option<i64> {
+    offset.committed.or_else(|| Some(offset.log_end? - offset.uncommitted?))
 }
 
 fn committed(offsets: &[GroupOffset]) -> impl Iterator<Item = &GroupOffset> {
@@ -397,9 +404,9 @@ impl GroupFacts<'_> {
             LagReason::Uncommitted
         } else if self.group.r#type == SHARE {
             // Members of a share group share their partitions, so no single one can stand out.
-            self.all_members()
+            self.all_members(worst)
         } else {
-            self.one_member(worst).unwrap_or_else(|| self.all_members())
+            self.one_member(worst).unwrap_or_else(|| self.all_members(worst))
         }
     }
 
@@ -424,7 +431,7 @@ impl GroupFacts<'_> {
     fn reached(&self, offset: &GroupOffset) -> Option<&OpenTransaction> {
         let open = self.transactions.get(&(offset.topic.clone(), offset.partition))?;
         let has_reader = !self.group.members.is_empty() || self.may_be_standalone();
-        (has_reader && (open.reached_from..=open.first_offset).contains(&offset.committed?)).then_some(open)
+        (has_reader && (open.reached_from..=open.first_offset).contains(&earliest_position(offset)?)).then_some(open)
     }
 
     /// Takes the time from the coordinator, which stores it. Without that, only the surveys' own observation counts.
@@ -461,14 +468,14 @@ impl GroupFacts<'_> {
         })
     }
 
-    fn all_members(&self) -> LagReason {
+    fn all_members(&self, worst: &GroupOffset) -> LagReason {
         let rates = self.rate(|_| true, progress).zip(self.rate(|_| true, |offset| offset.log_end));
-        match rates.zip(self.earlier) {
+        match rates.zip(self.rate(|offset| offset == worst, progress).zip(self.earlier)) {
             None => LagReason::Behind {
                 partitions: self.assigned().filter(|offset| is_late(self.watch.standing(offset))).count(),
                 of: self.assigned().count(),
             },
-            Some(((0.0, _), (_, observed_ms))) => LagReason::Stalled { observed_ms },
+            Some((_, (0.0, (_, observed_ms)))) => LagReason::Stalled { partition: worst.partition, observed_ms },
             Some(((read, written), _)) if read > written => {
                 let records: f64 = self.assigned().filter_map(unread_records).map(|records| records as f64).sum();
                 LagReason::CatchingUp { remaining_ms: (records / (read - written) * 1_000.0) as i64 }
@@ -584,8 +591,8 @@ impl GroupLag {
         match &self.reason {
             LagReason::NoCommits if self.is_share => "no start offsets".to_owned(),
             LagReason::Reading if self.is_share => "normal between delivery and acknowledgement".to_owned(),
-            LagReason::Stalled { observed_ms } if self.is_share => {
-                format!("no record was finished within {}", span(*observed_ms))
+            LagReason::Stalled { partition, observed_ms } if self.is_share => {
+                format!("no record of {topic}:{partition} was finished within {}", span(*observed_ms))
             }
             LagReason::NotReady => {
                 "not ready: a topic of its topology is missing, or has the wrong partition count".to_owned()
@@ -642,7 +649,7 @@ impl GroupLag {
                     rates.unwrap_or_default()
                 )
             }
-            LagReason::Stalled { observed_ms } => format!("no commit advanced within {}", span(*observed_ms)),
+            LagReason::Stalled { partition, observed_ms } => format!("no commit of {topic}:{partition} advanced within {}", span(*observed_ms)),
             LagReason::TooSlow { read_rate, write_rate } => {
                 format!("members read {} records/s, producers write {}", count(*read_rate), count(*write_rate))
             }
@@ -792,6 +799,11 @@ mod tests {
         ] {
             assert_eq!(why(&group(partitions), None), expected, "{partitions:?}");
         }
+
+        let mut fresh = group(&[("a", 0, 800, 60), ("a", 5, 5, 0)]);
+        let first = &mut fresh.offsets[0];
+        (first.committed, first.lag, first.uncommitted) = (None, None, Some(100));
+        assert_eq!(why(&fresh, None), "open transaction of pay-3 for 3 s", "its log starts at the transaction");
     }
 
     #[test]
@@ -802,7 +814,8 @@ mod tests {
                 [("a", 100, 1_000, 60), ("b", 1_000, 1_000, 0)],
                 "one member lags: a (1 partition, 10 records/s, others 100)",
             ),
-            ([("a", 0, 1_000, 70), ("b", 0, 1_000, 70)], "no commit advanced within 10 s"),
+            ([("a", 0, 1_000, 70), ("b", 0, 1_000, 60)], "no commit of orders:0 advanced within 10 s"),
+            ([("a", 0, 1_000, 70), ("a", 900, 1_000, 20)], "no commit of orders:0 advanced within 10 s"),
             ([("a", 50, 1_100, 60), ("b", 50, 1_100, 60)], "members read 10 records/s, producers write 20"),
             ([("a", 200, 1_000, 60), ("b", 200, 1_000, 60)], "catching up, about 40 s to go"),
         ] {
@@ -839,9 +852,9 @@ mod tests {
             DescribeGroupResponse { r#type: SHARE.to_owned(), ..group }
         };
         for (later, expected) in [
-            (share(1_000, None, 70), "no record was finished within 10 s"),
+            (share(1_000, None, 70), "no record of orders:0 was finished within 10 s"),
             (share(500, None, 70), "catching up, about 10 s to go"),
-            (share(400, Some(600), 70), "no record was finished within 10 s; 600 records not due yet"),
+            (share(400, Some(600), 70), "no record of orders:0 was finished within 10 s; 600 records not due yet"),
             (share(0, Some(1), 0), "caught up; 1 record not due yet"),
         ] {
             assert_eq!(why(&later, Some(&share(1_000, None, 60))), expected);

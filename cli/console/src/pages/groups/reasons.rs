@@ -40,7 +40,7 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
             return v.t("has finished all that is due", "已处理完所有到期记录").to_owned();
         }
         LagReason::NoCommits if lag.is_share => return v.t("has no start offset yet", "尚无起始位移").to_owned(),
-        LagReason::Stalled { .. } if lag.is_share => v.t(", and no record was finished", "，且没有记录处理完毕"),
+        LagReason::Stalled { .. } if lag.is_share => v.t(", and no record of one partition was finished", "，且有一个分区没有记录处理完毕"),
         LagReason::NotReady => {
             return v.t("waits for the topics of its topology", "正在等待其拓扑所需的主题").to_owned();
         }
@@ -73,7 +73,7 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
         LagReason::LocksExpire { .. } => v.t(" because locks expire", "，因为记录锁不断过期"),
         LagReason::Redelivered { .. } => v.t(" because deliveries fail", "，因为投递失败"),
         LagReason::OneMember { .. } => v.t(" on the partitions of one member", "，积压集中在一个成员的分区上"),
-        LagReason::Stalled { .. } => v.t(", and no offset has advanced", "，且没有位移前进"),
+        LagReason::Stalled { .. } => v.t(", and the offset of one partition has not advanced", "，且有一个分区的位移没有前进"),
         LagReason::TooSlow { .. } => v.t(", and is not catching up", "，且没有在追赶"),
         LagReason::CatchingUp { .. } => v.t(" and is catching up", "，正在追赶"),
         LagReason::Behind { .. } => "",
@@ -241,9 +241,13 @@ fn reason(v: &Reader, lag: &GroupLag) -> String {
         LagReason::Reading if lag.is_share => {
             v.t("This lag is normal between delivery and acknowledgement.", "这是投递与确认之间的正常积压。").to_owned()
         }
-        LagReason::Stalled { observed_ms } if lag.is_share => {
+        LagReason::Stalled { partition, observed_ms } if lag.is_share => {
             let span = v.span_words(*observed_ms);
-            tr!(v, "No record was finished within {span}.", "{span}内没有任何记录处理完毕。")
+            tr!(v, "No record of {topic}:{partition} was finished within {span}.", "{span}内 {topic}:{partition} 没有记录处理完毕。")
+        }
+        LagReason::Stalled { partition, observed_ms } => {
+            let span = v.span_words(*observed_ms);
+            tr!(v, "The offset of {topic}:{partition} has not advanced within {span}.", "{span}内 {topic}:{partition} 的位移没有前进。")
         }
         LagReason::NotReady => v
             .t(
@@ -357,10 +361,6 @@ fn speed(v: &Reader, reason: &LagReason) -> String {
                 "{member} 负责 {partitions}，比其他所有成员都落后得多。"
             );
             lead + &rates.unwrap_or_default()
-        }
-        LagReason::Stalled { observed_ms } => {
-            let span = v.span_words(*observed_ms);
-            tr!(v, "No committed offset has advanced within {span}.", "{span}内没有任何已提交位移前进。")
         }
         LagReason::TooSlow { read_rate, write_rate } => {
             let read = records(read_rate);
@@ -492,9 +492,9 @@ pub(super) fn remedy(v: &Reader, lag: &GroupLag) -> Option<(&'static str, &'stat
         LagReason::Stalled { .. } => v.t(
             (
                 "Read the members' logs",
-                "They may commit rarely, or be stuck. Each offset below links to the next record.",
+                "Its reader may commit rarely, read other partitions first, or be stuck. Each offset below links to the next record.",
             ),
-            ("查看成员的日志", "它们可能很少提交，也可能卡住了。下方的每个位移都链接到下一条记录。"),
+            ("查看成员的日志", "其读取者可能很少提交、先读其他分区，或卡住了。下方的每个位移都链接到下一条记录。"),
         ),
         LagReason::TooSlow { .. } | LagReason::Behind { .. } => v.t(
             ("Add consumers, or make them faster", "A group can use up to one member for each partition."),
@@ -527,6 +527,7 @@ mod tests {
                 "一个成员",
                 "2,900",
             ),
+            (LagReason::Stalled { partition: 2, observed_ms: 10_000 }, "not advanced", "没有前进", "orders:2"),
             (LagReason::OpenTransaction(open), "an open transaction", "事务", "pay-3"),
             (
                 LagReason::Unavailable { partition: 41, error: "LEADER_NOT_AVAILABLE".to_owned() },
