@@ -4,7 +4,7 @@ mod check;
 
 use std::collections::BTreeSet;
 
-use odradek_client::access::messages;
+use odradek_client::access::{decision, messages};
 use odradek_client::access::rights::{self, AclRights, ResourcePattern};
 use odradek_client::access::selection::{AclSelection, applies_to};
 use odradek_client::error::{ClientError, ErrorKind};
@@ -43,6 +43,8 @@ struct AclChangeReport {
     more_gains: bool,
     /// True if the change takes ALTER on the cluster away from the user who runs this command.
     locks_out_caller: bool,
+    #[serde(skip)]
+    yields_to_cluster: bool,
 }
 
 #[derive(Serialize)]
@@ -65,6 +67,7 @@ impl AclChangeReport {
             operations: loss.operations,
             host: loss.host,
         };
+        let yields_to_cluster = decision::yields_to_cluster(&outcome);
         let gains = outcome.gains.unwrap_or_default();
         Self {
             executed,
@@ -75,6 +78,7 @@ impl AclChangeReport {
             gains: gains.gains.into_iter().map(entry).collect(),
             more_gains: gains.more,
             locks_out_caller: outcome.locks_out_caller,
+            yields_to_cluster,
         }
     }
 
@@ -86,7 +90,8 @@ impl AclChangeReport {
         }
         let own = "This command's user would lose ALTER on the cluster, so the change needs --force.";
         let page = with_effects(page, &["PRINCIPAL", "LOSES", "RESOURCE", "HOST"], &self.losses, self.more_losses);
-        self.with_gains(page).lines(self.locks_out_caller.then(|| own.to_owned()))
+        let stays = "A user with CREATE or DELETE on the cluster can still create or delete these topics.";
+        self.with_gains(page).lines(self.yields_to_cluster.then(|| stays.to_owned())).lines(self.locks_out_caller.then(|| own.to_owned()))
     }
 
     fn with_gains(&self, page: Page) -> Page {

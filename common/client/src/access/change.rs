@@ -15,7 +15,7 @@ use odradek_common::{ApiError, ErrorCode};
 use odradek_metadata::acls::{AclIndex, AclPolicy, Caller, Verdict, host_range};
 use odradek_proto::admin::{AccessGains, AccessLoss, AlterAclsResponse};
 
-use super::decision::{UNNAMED_ADDRESS, on_resource, subject};
+use super::decision::{UNNAMED_ADDRESS, deciding_verdict, subject};
 use super::rights::{ResourcePattern, covers, resource};
 use super::selection::applies_to_caller;
 use super::{EVERYBODY, messages};
@@ -253,7 +253,7 @@ impl AclChange {
             let is_lost = addresses.any(|bits| {
                 let caller = Caller { identity: &identity, address: Ipv6Addr::from_bits(bits).to_canonical() };
                 self.is_lost(caller, *operation, target)
-                    && is_listed(&place, &on_resource(&self.policy, &self.after, caller, *operation, target).1)
+                    && is_listed(&place, &deciding_verdict(&self.policy, &self.after, caller, *operation, target).2)
             });
             operations.extend(is_lost.then(|| operation.to_string()));
         }
@@ -270,7 +270,7 @@ impl AclChange {
     }
 
     fn is_lost(&self, caller: Caller<'_>, operation: Operation, resource: Resource<'_>) -> bool {
-        let allows = |index| on_resource(&self.policy, index, caller, operation, resource).1.is_allowed();
+        let allows = |index| deciding_verdict(&self.policy, index, caller, operation, resource).2.is_allowed();
         allows(&self.before) && !allows(&self.after)
     }
 }

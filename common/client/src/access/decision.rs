@@ -5,9 +5,9 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use odradek_common::security::{AclBinding, Identity, Operation, Resource, ResourceKind, UserGroups, group_name};
+use odradek_common::security::{AclBinding, AclPermission, Identity, Operation, Resource, ResourceKind, UserGroups, group_name};
 use odradek_metadata::acls::{AclIndex, AclPolicy, Caller, Verdict};
-use odradek_proto::admin::{AccessDecision, AccessRule};
+use odradek_proto::admin::{AccessDecision, AccessRule, AlterAclsResponse};
 
 use super::rights::{AccessRight, ResourcePattern, resource};
 use super::selection::applies_to_caller;
@@ -51,15 +51,8 @@ fn decide_one(
     target: Resource<'_>,
 ) -> AccessDecision {
     let asked = (ResourcePattern::single(target), operation);
-    let (needed, mut verdict) = on_resource(policy, index, caller, operation, target);
-    let mut deciding = (asked.0.clone(), needed);
-    if !verdict.is_allowed() && is_granted_by_cluster(target.kind(), operation) {
-        let of_cluster = policy.decide(index, caller, operation, Resource::Cluster);
-        if of_cluster.is_allowed() {
-            verdict = of_cluster;
-            deciding = (ResourcePattern::single(Resource::Cluster), operation);
-        }
-    }
+    let (place, needed, verdict) = deciding_verdict(policy, index, caller, operation, target);
+    let deciding = (ResourcePattern::single(place), needed);
 
     let is_writer =
         !verdict.is_allowed() && operation == Operation::IdempotentWrite && policy.may_write_some_topic(index, caller);
@@ -80,9 +73,27 @@ fn decide_one(
     }
 }
 
+/// Returns the resource and the operation that decide whether a client can perform `operation`, and their verdict.
+pub(super) fn deciding_verdict<'a, 'b>(
+    policy: &AclPolicy,
+    index: &'a AclIndex,
+    caller: Caller<'_>,
+    operation: Operation,
+    target: Resource<'b>,
+) -> (Resource<'b>, Operation, Verdict<'a>) {
+    let (needed, verdict) = on_resource(policy, index, caller, operation, target);
+    if !verdict.is_allowed() && is_granted_by_cluster(target.kind(), operation) {
+        let of_cluster = policy.decide(index, caller, operation, Resource::Cluster);
+        if of_cluster.is_allowed() {
+            return (Resource::Cluster, operation, of_cluster);
+        }
+    }
+    (target, needed, verdict)
+}
+
 /// Returns the first operation on `target` that a client needs for `operation` and is refused, with its verdict. If
 /// there is none, returns `operation` and the verdict that allows it.
-pub(super) fn on_resource<'a>(
+fn on_resource<'a>(
     policy: &AclPolicy,
     index: &'a AclIndex,
     caller: Caller<'_>,
@@ -105,6 +116,16 @@ pub(super) fn on_resource<'a>(
 /// Returns true if the same operation on the cluster allows this one on every resource of the kind, even despite a DENY.
 fn is_granted_by_cluster(kind: ResourceKind, operation: Operation) -> bool {
     kind == ResourceKind::Topic && matches!(operation, Operation::Create | Operation::Delete)
+}
+
+/// Returns true if a change denies or revokes an operation that a permission on the cluster would still allow.
+pub fn yields_to_cluster(change: &AlterAclsResponse) -> bool {
+    let denied = change.added.iter().filter_map(messages::acl).filter(|acl| acl.permission == AclPermission::Deny);
+    let revoked = change.removed.iter().filter_map(messages::acl).filter(|acl| acl.permission == AclPermission::Allow);
+    denied.chain(revoked).any(|acl| {
+        let is_named = |one: &&Operation| acl.operation == Operation::All || acl.operation == **one;
+        acl.resource_kind.operations().iter().filter(is_named).any(|one| is_granted_by_cluster(acl.resource_kind, *one))
+    })
 }
 
 /// Returns true if `acl` is on a resource that can decide one of the wanted rights.

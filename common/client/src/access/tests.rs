@@ -41,7 +41,8 @@ fn author(name: &str, address: &str) -> AclAuthor {
 
 #[test]
 fn a_loss_is_what_was_allowed_and_is_refused_now() {
-    let all = "READ,WRITE,CREATE,DELETE,ALTER,DESCRIBE,DESCRIBE_CONFIGS,ALTER_CONFIGS";
+    // The open cluster still allows CREATE and DELETE.
+    let all = "READ,WRITE,ALTER,DESCRIBE,DESCRIBE_CONFIGS,ALTER_CONFIGS";
     let closed = format!("User:* topic t * {all};User:me topic t * {all}");
     for (present, add, remove, is_open, expected) in [
         ("ALLOW a read TOPIC t", "", "ALLOW a read TOPIC t", false, "User:a topic t * READ,DESCRIBE"),
@@ -54,6 +55,15 @@ fn a_loss_is_what_was_allowed_and_is_refused_now() {
         ("ALLOW a read TOPIC t 10.0.0.0/8", "DENY a read TOPIC *", "", false, "User:a topic t 10.0.0.0/8 READ"),
         ("ALLOW a read TOPIC t", "DENY a read TOPIC t 10.1.2.3", "", false, "User:a topic t 10.1.2.3 READ"),
         ("ALLOW a read TOPIC t", "DENY a describe TOPIC t", "", false, "User:a topic t * READ,DESCRIBE"),
+        ("ALLOW a all CLUSTER kafka-cluster;ALLOW a delete TOPIC t", "DENY a delete TOPIC t", "", false, ""),
+        (
+            "ALLOW a create CLUSTER kafka-cluster;ALLOW a create TOPIC t*",
+            "",
+            "ALLOW a create TOPIC t*",
+            false,
+            "",
+        ),
+        ("ALLOW a delete TOPIC t", "DENY a delete TOPIC t", "", false, "User:a topic t * DELETE"),
         ("ALLOW root read TOPIC t", "DENY * all TOPIC *", "", false, ""),
         ("DENY a read TOPIC t", "ALLOW b read TOPIC t", "DENY a read TOPIC t", false, ""),
         ("", "ALLOW a all TOPIC t", "", true, closed.as_str()),
@@ -82,6 +92,20 @@ fn a_loss_is_what_was_allowed_and_is_refused_now() {
             format!("{} {pattern} {} {}", loss.principal, loss.host, loss.operations.join(","))
         });
         assert_eq!((Vec::from_iter(lines).join(";"), more), (expected.to_owned(), false), "+{add} -{remove}");
+    }
+}
+
+#[test]
+fn a_preview_mentions_the_cluster_where_that_can_overrule_it() {
+    for (add, remove, expected) in [
+        ("DENY a delete TOPIC t", "", true),
+        ("DENY a all TOPIC t*", "", true),
+        ("", "ALLOW a create TOPIC t", true),
+        ("ALLOW a delete TOPIC t", "", false),
+        ("DENY a read TOPIC t;DENY a delete GROUP g", "", false),
+    ] {
+        let outcome = change(&acls(remove), add, remove, false).outcome(None, false).expect("no author");
+        assert_eq!(decision::yields_to_cluster(&outcome), expected, "+{add} -{remove}");
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use odradek_client::access::rights::{self, ResourcePattern};
-use odradek_client::access::{EVERYBODY, messages};
+use odradek_client::access::{EVERYBODY, decision, messages};
 use odradek_common::security::{AclBinding, AclPermission};
 use odradek_operations::cluster::acls::{self, Judged};
 use odradek_proto::admin::{AccessLoss, AlterAclsResponse, ExportedAcl};
@@ -140,6 +140,14 @@ fn loss_effects(v: &Visit, outcome: &AlterAclsResponse) -> Vec<ActionEffect> {
     effects.extend(listed_effects(v, &outcome.losses, outcome.more_losses, false));
     if effects.is_empty() {
         effects.push(ActionEffect::plain(v.t("access", "影响"), v.t("Nobody loses access.", "没有人会失去权限。")));
+    }
+
+    if decision::yields_to_cluster(outcome) {
+        let text = v.t(
+            "A user with CREATE or DELETE on the cluster can still create or delete these topics.",
+            "拥有集群 CREATE 或 DELETE 权限的用户仍可创建或删除这些主题。",
+        );
+        effects.push(ActionEffect::plain(v.t("stays", "保留"), text));
     }
 
     effects.extend(outcome.gains.iter().flat_map(|all| listed_effects(v, &all.gains, all.more, true)));
