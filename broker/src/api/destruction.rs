@@ -4,6 +4,7 @@
 //! A request is logged once it is authorized, and before it is carried out, because it takes effect even if its client
 //! does not wait for the response.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -36,24 +37,27 @@ pub(super) fn log_offsets_set(context: &RequestContext, api: ApiKey, group: &str
 /// The group to which a connection has last committed without being a member.
 ///
 /// A reset by an admin client is the same request as a commit of a consumer that assigns its partitions itself. So that
-/// such a consumer does not fill the log, a connection is logged once for a series of commits.
+/// such a consumer does not fill the log, a connection is logged once for a series of commits, and again
+/// only if a commit names a further topic.
 pub(super) struct StandaloneCommits {
     group: Str,
+    topics: BTreeSet<String>,
     last_at: Instant,
 }
 
 impl StandaloneCommits {
-    /// Notes a commit, and returns true if it begins a series.
-    pub fn begins_series(last: &mut Option<Box<Self>>, group: &Str, now: Instant) -> bool {
-        if let Some(last) = last
-            && last.group == *group
-            && now.saturating_since(last.last_at) < SERIES_GAP
-        {
-            last.last_at = now;
-            return false;
+    /// Notes a commit, and returns true if it is the first of its series in one of its topics.
+    pub fn is_news<'a>(last: &mut Option<Box<Self>>, group: &Str, topics: impl Iterator<Item = &'a str>, now: Instant) -> bool {
+        last.take_if(|last| last.group != *group || now.saturating_since(last.last_at) >= SERIES_GAP);
+        let series = last.get_or_insert_with(|| Box::new(Self { group: group.detached(), topics: BTreeSet::new(), last_at: now }));
+        series.last_at = now;
+        let known = series.topics.len();
+        for topic in topics {
+            if !series.topics.contains(topic) {
+                series.topics.insert(topic.to_owned());
+            }
         }
-        *last = Some(Box::new(Self { group: group.detached(), last_at: now }));
-        true
+        series.topics.len() > known
     }
 }
 
@@ -67,15 +71,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_consumer_without_membership_is_logged_once() {
+    fn a_consumer_without_membership_is_logged_once_for_each_topic() {
         let mut last = None;
-        let begun = [("a", 0), ("a", 200), ("a", 400), ("b", 401), ("a", 402), ("a", 702)].map(|(group, seconds)| {
-            StandaloneCommits::begins_series(
-                &mut last,
-                &group.into(),
-                Instant::default() + Duration::from_secs(seconds),
-            )
-        });
-        assert_eq!(begun, [true, false, false, true, true, true]);
+        for (group, topics, seconds, expected) in [
+            ("a", "t", 0, true),
+            ("a", "t", 200, false),
+            ("a", "u", 201, true),
+            ("a", "t,u", 400, false),
+            ("b", "t", 401, true),
+            ("a", "t", 402, true),
+            ("a", "t", 702, true),
+        ] {
+            let now = Instant::default() + Duration::from_secs(seconds);
+            assert_eq!(StandaloneCommits::is_news(&mut last, &group.into(), topics.split(','), now), expected, "{seconds}");
+        }
     }
 }

@@ -65,12 +65,12 @@ impl Api {
 
         let group_id = request.group_id.clone();
         let mirror = committing_mirror(&request.unknown_tagged_fields);
+        let topics = request.topics.iter().map(|topic| topic.name.as_str());
         if request.generation_id_or_member_epoch < 0
             && mirror.is_none()
-            && StandaloneCommits::begins_series(&mut client.standalone_commits, &group_id, client.request_began)
+            && StandaloneCommits::is_news(&mut client.standalone_commits, &group_id, topics.clone(), client.request_began)
         {
-            let offsets = offsets_in(request.topics.iter().map(|topic| topic.name.as_str()));
-            log_offsets_set(&context, ApiKey::OffsetCommit, &group_id, offsets);
+            log_offsets_set(&context, ApiKey::OffsetCommit, &group_id, offsets_in(topics));
         }
         let request = match mirror {
             Some(mirror) => GroupRequest::CommitMirrored(mirror, self.cache.image(), request),
