@@ -106,6 +106,7 @@ fn a_call_that_achieves_nothing_fails_with_a_code_that_says_why() {
         assert_eq!(Vec::from_iter(planned.iter().map(|one| one.error.as_str())), ["", "UNKNOWN_TOPIC_OR_PARTITION"]);
         let status = assert_fails(ask(node, mistyped), Code::NotFound, "UNKNOWN_TOPIC_OR_PARTITION");
         assert!(status.message().contains("ordres"), "{status}");
+        assert_fails(ask(node, reset("biling", "", ResetKind::Latest, 0)), Code::NotFound, "GROUP_ID_NOT_FOUND");
         assert_eq!(committed(cluster, "billing")?, Some(0));
 
         let progress = read_all(node, async |mut client| {

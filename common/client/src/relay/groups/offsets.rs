@@ -76,6 +76,9 @@ impl RelayedChange for proto::ResetOffsetsRequest {
         };
 
         let offsets = relay.plan_reset(group, is_share, &self.resets).await?;
+        if !self.validate_only && is_new && offsets.is_empty() {
+            return Err(group_error(group, ErrorCode::GroupIdNotFound));
+        }
         if !self.validate_only
             && let Some(failed) = offsets.iter().find(|offset| !offset.error.is_empty())
         {
