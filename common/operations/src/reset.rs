@@ -32,6 +32,9 @@ const TIMED_PARTITIONS_MAX: usize = 16;
 const FETCHES_AT_ONCE: usize = 4;
 /// How much later than its entry in the history of changes a reset may be committed.
 const RESET_DELAY_MS_MAX: i64 = 30_000;
+/// The same for a reset of only some of a group's partitions. A job may go on committing the others, even with unchanged
+/// offsets, so that only the time tells its commits from the reset's.
+const PARTIAL_RESET_DELAY_MS_MAX: i64 = 1_000;
 
 /// A note on the effect of resetting a share group, which its offsets alone do not show.
 pub const SHARE_RESET_NOTE: &str =
@@ -188,11 +191,12 @@ pub async fn commit_without_member(client: &Client, group: &str) -> Option<i64> 
         Ok(mut admin) => admin.call("changes", request).await.unwrap_or_default().changes,
         Err(_) => Vec::new(),
     };
-    let last = changes.into_iter().rev().find_map(|change| change.reset.filter(|reset| reset.group == group));
+    let last = changes.into_iter().rev().find_map(|change| Some((change.timestamp_ms, change.reset.filter(|reset| reset.group == group)?)));
     let committed = described.offsets.iter().filter_map(|one| Some(((&one.topic, one.partition), one.committed?)));
     let committed = BTreeMap::from_iter(committed);
-    let is_as_reset = last.is_some_and(|reset| {
-        reset.topics.iter().all(|topic| {
+    let is_as_reset = last.is_some_and(|(reset_ms, reset)| {
+        let is_whole = reset.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() >= committed.len();
+        (is_whole || at_ms - reset_ms <= PARTIAL_RESET_DELAY_MS_MAX) && reset.topics.iter().all(|topic| {
             topic.partitions.iter().all(|one| committed.get(&(&topic.topic, one.partition)).copied() == one.new_offset)
         })
     });

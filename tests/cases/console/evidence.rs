@@ -37,6 +37,9 @@ fn a_stopped_group_stays_late_after_a_restart(console: &Console, cluster: &Clust
     console.confirm(&console.follow(&page, "Remove")?, "")?;
     console.wait_for("/groups/group?name=billing", "stuck was removed")?;
     drop(removed);
+    for path in ["/groups/group?name=billing", "/timeline?subject=billing"] {
+        console.get(path)?.expect("Not listed: deletions of records, groups and offsets")?;
+    }
 
     cluster.broker(1).stop()?;
     cluster.broker(1).start()?;
@@ -65,6 +68,13 @@ fn a_reset_warns_of_a_job(console: &Console, cluster: &Cluster) -> Result<()> {
     commit(&consumer(cluster.bootstrap(), "billing", "flink")?, "orders", &[5, 5])?;
     let form = console.get("/groups/reset?name=billing")?;
     console.submit(&form, "Preview", &[("to", "earliest")])?.expect(warning)?;
+    let said = reset("billing", 0)?;
+    ensure!(said.contains(warning), "{said}");
+
+    // The job repeats its commit in one partition, after a reset of only the other one.
+    cluster.cli().ok("group reset-offsets billing --topic orders:1 --to-offset 3 --execute")?;
+    std::thread::sleep(std::time::Duration::from_millis(1_100));
+    commit(&consumer(cluster.bootstrap(), "billing", "flink")?, "orders", &[0])?;
     let said = reset("billing", 0)?;
     ensure!(said.contains(warning), "{said}");
     Ok(())
@@ -107,6 +117,8 @@ fn throttles_are_shown_as_they_are_in_force() {
         (0..8).try_for_each(|_| client.produce("large", 0, &values("large", 1, 500_000)).map(drop))?;
 
         cli.ok("reassign run large:0=3,2 --throttle 1KiB/s")?;
+        let replaced = "also applies to 1 running move";
+        cluster.cli().says("reassign run free:0=1,2 --throttle 50MiB/s --dry-run", 0, replaced)?;
         cli.ok("reassign cancel large:0")?;
         wait_for("the preferred leader is as before", LIMIT, || {
             let metadata = client.metadata(Some(&["large"]))?;
@@ -115,6 +127,7 @@ fn throttles_are_shown_as_they_are_in_force() {
 
         let in_force = "throttle of 1 KiB/s is in force for 1 partition";
         cli.says("reassign run large:0=3,2 --dry-run", 0, "is in force for 1 partition")?;
+        cli.says("topic alter large --replication-factor 3 --dry-run", 0, "is in force for 1 partition")?;
         cli.says("broker decommission 1 --dry-run", 0, "is in force for 1 partition")?;
         console.wait_for("/cluster/decommission?id=1", in_force)?;
         console.post("/cluster/moves/partition?name=large&partition=0", &[("replicas", "3, 2")])?.expect(in_force)?;

@@ -93,7 +93,17 @@ pub async fn recent(v: &Visit, subject: ChangeSubject<'_>, limit: usize) -> Html
     html! {
         @if !entries.is_empty() { ul .timeline { @for entry in &entries { (entry.brief(v)) } } }
         @if let Some(note) = note { p .soft { (ui::message(note)) } }
+        @if matches!(subject, ChangeSubject::Group(_) | ChangeSubject::Topic(_)) { (unlisted(v)) }
     }
+}
+
+/// Names the changes that bypass the metadata, so that their absence is not taken as proof.
+fn unlisted(v: &Reader) -> Html {
+    let text = v.t(
+        "Not listed: deletions of records, groups and offsets, and offset resets by other tools. The brokers log who asked for them.",
+        "未列出：记录、消费组和位移的删除，以及其他工具执行的位移重置。发起者见 Broker 的日志。",
+    );
+    html! { p .soft { (text) } }
 }
 
 /// Returns the metadata changes and incidents in a time range, as `(time, description)` markers for a chart.

@@ -9,7 +9,7 @@ use odradek_operations::cluster::partitions::moves;
 use odradek_operations::cluster::selection;
 use odradek_operations::cluster::topics::changes::add_partitions_to_each;
 use odradek_operations::cluster::topics::descriptions::describe_each;
-use odradek_proto::admin::{CreatePartitionsRequest, PlannedMove, ReplicaAssignment};
+use odradek_proto::admin::{CreatePartitionsRequest, PlannedMove, Reassignment, ReplicaAssignment};
 use odradek_terminal::output::{self, Page, counted};
 use serde::Serialize;
 
@@ -48,8 +48,10 @@ pub async fn alter(context: &Context, command: TopicAlterArgs) -> Result<(), Cli
         topics.extend(errors.into_iter().map(|(topic, error)| (topic, Err(error))));
         planned = plan(admin, &mut topics, replication_factor).await?;
     }
+    let requests = Vec::from_iter(planned.iter().map(moves::start_of));
+    crate::commands::pace::warn_of_throttle(moves::inherited_throttle(context, &requests).await);
     if !validate_only {
-        start(context, &mut topics, &planned).await?;
+        start(context, &mut topics, &requests).await?;
     }
 
     let mut failures = Vec::new();
@@ -117,10 +119,8 @@ async fn plan(
     Ok(planned)
 }
 
-async fn start(context: &Context, topics: &mut PartitionCounts, planned: &[PlannedMove]) -> Result<(), ClientError> {
-    let requests = Vec::from_iter(planned.iter().map(moves::start_of));
-    crate::commands::pace::warn_of_throttle(moves::inherited_throttle(context, &requests).await);
-    let outcomes = moves::start(context, &requests, moves::MoveOptions::default()).await?;
+async fn start(context: &Context, topics: &mut PartitionCounts, requests: &[Reassignment]) -> Result<(), ClientError> {
+    let outcomes = moves::start(context, requests, moves::MoveOptions::default()).await?;
     // The reverse order leaves each topic with its first error.
     for one in outcomes.into_iter().rev().filter(|one| !one.error.is_empty()) {
         let message = format!(

@@ -192,6 +192,7 @@ pub async fn show(v: &Visit) -> PageResult {
         @if let Some(problem) = reading.status.sentence(v) { (ui::notice(Tone::Warn, ui::message(problem))) }
         @if !filter.is_set() && filter.before.is_none() { (super::incidents(v, INCIDENTS_MAX)) }
         (filters(v))
+        (super::unlisted(v))
         (list(v, &entries, gap(&reading.cache, &filter), has_older))
         p {
             @if filter.before.is_some() { (ui::button(&v.url().without("before"), v.t("Newest", "最新"))) " " }

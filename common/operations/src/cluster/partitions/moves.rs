@@ -103,6 +103,13 @@ pub async fn inherited_throttle(client: &Client, moves: &[Reassignment]) -> Opti
     ThrottleReach::inherited(client, &Vec::from_iter(copies)).await
 }
 
+/// Returns the number of running moves whose rate a new throttle replaces, because a broker has only one. It is only for
+/// a warning, so an error gives 0.
+pub async fn sharing_throttle(client: &Client) -> usize {
+    let Ok(mut admin) = client.admin() else { return 0 };
+    ongoing(&mut admin, &[]).await.unwrap_or_default().iter().filter(|one| !one.adding.is_empty()).count()
+}
+
 /// Cancels the moves of these topics and partitions. Returns the outcome of each.
 pub async fn cancel(
     admin: &mut ClusterAdmin,
