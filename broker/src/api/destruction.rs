@@ -47,9 +47,15 @@ pub(super) struct StandaloneCommits {
 
 impl StandaloneCommits {
     /// Notes a commit, and returns true if it is the first of its series in one of its topics.
-    pub fn is_news<'a>(last: &mut Option<Box<Self>>, group: &Str, topics: impl Iterator<Item = &'a str>, now: Instant) -> bool {
+    pub fn is_news<'a>(
+        last: &mut Option<Box<Self>>,
+        group: &Str,
+        topics: impl Iterator<Item = &'a str>,
+        now: Instant,
+    ) -> bool {
         last.take_if(|last| last.group != *group || now.saturating_since(last.last_at) >= SERIES_GAP);
-        let series = last.get_or_insert_with(|| Box::new(Self { group: group.detached(), topics: BTreeSet::new(), last_at: now }));
+        let series = last
+            .get_or_insert_with(|| Box::new(Self { group: group.detached(), topics: BTreeSet::new(), last_at: now }));
         series.last_at = now;
         let known = series.topics.len();
         for topic in topics {
@@ -83,7 +89,11 @@ mod tests {
             ("a", "t", 702, true),
         ] {
             let now = Instant::default() + Duration::from_secs(seconds);
-            assert_eq!(StandaloneCommits::is_news(&mut last, &group.into(), topics.split(','), now), expected, "{seconds}");
+            assert_eq!(
+                StandaloneCommits::is_news(&mut last, &group.into(), topics.split(','), now),
+                expected,
+                "{seconds}"
+            );
         }
     }
 }

@@ -68,7 +68,12 @@ impl Api {
         let topics = request.topics.iter().map(|topic| topic.name.as_str());
         if request.generation_id_or_member_epoch < 0
             && mirror.is_none()
-            && StandaloneCommits::is_news(&mut client.standalone_commits, &group_id, topics.clone(), client.request_began)
+            && StandaloneCommits::is_news(
+                &mut client.standalone_commits,
+                &group_id,
+                topics.clone(),
+                client.request_began,
+            )
         {
             log_offsets_set(&context, ApiKey::OffsetCommit, &group_id, offsets_in(topics));
         }

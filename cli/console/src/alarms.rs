@@ -196,12 +196,13 @@ impl Alarms {
     }
 
     /// Sends a test message, without retries. A success also ends the channel's backoff, so its queued messages follow.
+    /// After a failure, the channel counts as failing until something is delivered.
     pub async fn test(&self, channel: &AlarmChannel) -> DeliveryOutcome {
-        let missed = deliver(&self.0.world, channel, &AlarmMessage::test(&self.0.origin, channel.language)).await?;
+        let outcome = deliver(&self.0.world, channel, &AlarmMessage::test(&self.0.origin, channel.language)).await;
         let mut shared = self.0.shared.lock();
-        shared.state.outboxes.entry(channel.id).or_default().on_delivered(self.0.now_ms());
+        shared.state.outboxes.entry(channel.id).or_default().on_tested(&outcome, self.0.now_ms());
         shared.is_unsaved = true;
-        Ok(missed)
+        outcome
     }
 }
 
@@ -303,7 +304,7 @@ impl AlarmService {
         let mut shared = self.shared.lock();
         shared.sending.remove(&channel.id);
         let Some(outbox) = shared.state.outboxes.get_mut(&channel.id) else { return };
-        let earlier = outbox.trouble.map(|trouble| trouble.failure);
+        let earlier = outbox.trouble.filter(|trouble| trouble.attempts > 0).map(|trouble| trouble.failure);
         let refusal = outbox.settle(dispatch, &outcome, self.now_ms()).cloned();
         let failure = outbox.trouble.map(|trouble| trouble.failure).filter(|failure| earlier != Some(*failure));
         shared.is_unsaved = true;

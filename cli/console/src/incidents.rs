@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::state::Site;
-use crate::watch::{ClusterSnapshot, ClusterWatcher};
+use crate::watch::{ClusterPart, ClusterSnapshot, ClusterWatcher};
 
 const FILE: &str = "incidents.json";
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -134,8 +134,11 @@ struct IncidentObserver {
 impl IncidentObserver {
     fn observe(&mut self, snapshot: &ClusterSnapshot) -> Vec<IncidentKind> {
         let was_reachable = std::mem::replace(&mut self.was_reachable, snapshot.outage().is_none());
-        if !self.was_reachable {
-            return Vec::from_iter(was_reachable.then_some(IncidentKind::NoResponse));
+        // Nodes that refuse the console's login have not failed.
+        if !self.was_reachable || snapshot.is_refused(ClusterPart::Quorum) {
+            self.inactive_since_ms = None;
+            let is_silent = snapshot.outage().is_some_and(|outage| !outage.is_refusal);
+            return Vec::from_iter((was_reachable && is_silent).then_some(IncidentKind::NoResponse));
         }
 
         let nodes = &snapshot.nodes;
@@ -201,6 +204,17 @@ mod tests {
             let nodes = NodeStates { brokers: [(1, broker)].into(), quorum, doubt };
             let snapshot = ClusterSnapshot { nodes, taken_ms: step as i64 * 5_000, ..Default::default() };
             assert_eq!(witness.observe(&snapshot), expected, "step {step}");
+        }
+
+        for (taken_ms, part) in
+            [(60_000, ClusterPart::Quorum), (70_000, ClusterPart::Quorum), (80_000, ClusterPart::Metadata)]
+        {
+            let gaps = vec![crate::watch::ReadingGap { part, is_refusal: true, ..Default::default() }];
+            assert_eq!(
+                witness.observe(&ClusterSnapshot { gaps, taken_ms, ..Default::default() }),
+                [],
+                "a refused login"
+            );
         }
     }
 }

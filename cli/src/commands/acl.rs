@@ -4,9 +4,9 @@ mod check;
 
 use std::collections::BTreeSet;
 
-use odradek_client::access::{decision, messages};
 use odradek_client::access::rights::{self, AclRights, ResourcePattern};
 use odradek_client::access::selection::{AclSelection, applies_to};
+use odradek_client::access::{decision, messages};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::security::{AclBinding, AclPermission, Operation, Resource};
 use odradek_metadata::acls::is_same_host;
@@ -91,7 +91,9 @@ impl AclChangeReport {
         let own = "This command's user would lose ALTER on the cluster, so the change needs --force.";
         let page = with_effects(page, &["PRINCIPAL", "LOSES", "RESOURCE", "HOST"], &self.losses, self.more_losses);
         let stays = "A user with CREATE or DELETE on the cluster can still create or delete these topics.";
-        self.with_gains(page).lines(self.yields_to_cluster.then(|| stays.to_owned())).lines(self.locks_out_caller.then(|| own.to_owned()))
+        self.with_gains(page)
+            .lines(self.yields_to_cluster.then(|| stays.to_owned()))
+            .lines(self.locks_out_caller.then(|| own.to_owned()))
     }
 
     fn with_gains(&self, page: Page) -> Page {

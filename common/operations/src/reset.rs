@@ -191,14 +191,21 @@ pub async fn commit_without_member(client: &Client, group: &str) -> Option<i64> 
         Ok(mut admin) => admin.call("changes", request).await.unwrap_or_default().changes,
         Err(_) => Vec::new(),
     };
-    let last = changes.into_iter().rev().find_map(|change| Some((change.timestamp_ms, change.reset.filter(|reset| reset.group == group)?)));
+    let last = changes
+        .into_iter()
+        .rev()
+        .find_map(|change| Some((change.timestamp_ms, change.reset.filter(|reset| reset.group == group)?)));
     let committed = described.offsets.iter().filter_map(|one| Some(((&one.topic, one.partition), one.committed?)));
     let committed = BTreeMap::from_iter(committed);
     let is_as_reset = last.is_some_and(|(reset_ms, reset)| {
         let is_whole = reset.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() >= committed.len();
-        (is_whole || at_ms - reset_ms <= PARTIAL_RESET_DELAY_MS_MAX) && reset.topics.iter().all(|topic| {
-            topic.partitions.iter().all(|one| committed.get(&(&topic.topic, one.partition)).copied() == one.new_offset)
-        })
+        (is_whole || at_ms - reset_ms <= PARTIAL_RESET_DELAY_MS_MAX)
+            && reset.topics.iter().all(|topic| {
+                topic
+                    .partitions
+                    .iter()
+                    .all(|one| committed.get(&(&topic.topic, one.partition)).copied() == one.new_offset)
+            })
     });
     (!is_as_reset).then_some(at_ms)
 }

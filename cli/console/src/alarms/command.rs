@@ -124,7 +124,15 @@ async fn execute(directory: &Path, command: AlarmCommand) -> Result<(), ClientEr
         SettingsChange::DeleteChannel(name) => format!("deleted channel {name}"),
         SettingsChange::Unsilence(id) => format!("ended silence {id}"),
     };
-    report(text)
+    let is_left = |old: &&AlarmChannel| !changed.channel(&old.name).is_ok_and(|new| new.has_same_destination(old));
+    let open = settings.channels.iter().find(is_left).map_or(0, |old| {
+        state().unwrap_or_default().engine.alarms().filter(|(_, alarm)| alarm.has_notified(old.id)).count()
+    });
+    if open == 0 {
+        return report(text);
+    }
+    let alarms = odradek_client::text::counted(open, "firing alarm");
+    report(format!("{text}\nwarning: the former destination is not told of the end of {alarms}"))
 }
 
 /// Sends a test message, and also reports the channel's recent failures, because a successful test does not prove that

@@ -149,6 +149,12 @@ impl ChannelOutbox {
         self.delivered_ms = Some(now_ms);
     }
 
+    /// Records the outcome of a test message. A failure starts no backoff.
+    pub fn on_tested(&mut self, outcome: &DeliveryOutcome, now_ms: i64) {
+        let Err(failure) = *outcome else { return self.on_delivered(now_ms) };
+        self.trouble.get_or_insert(ChannelTrouble { failure, since_ms: now_ms, attempts: 0, retry_ms: 0 });
+    }
+
     /// Returns the number of undelivered messages, including mails that only some recipients have received.
     pub fn waiting_count(&self) -> usize {
         self.waiting.len() + self.deferred.len()

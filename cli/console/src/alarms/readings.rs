@@ -16,6 +16,8 @@ const FORECAST_PARTS: [ClusterPart; 2] = [ClusterPart::Offsets, ClusterPart::Con
 /// the `quorum` rule for controllers whose metadata logs have diverged. Starting a node fixes neither. Any other fault
 /// has the value 1.
 pub const ESTRANGED: f64 = 2.0;
+/// The value of the `unreachable` rule if the brokers respond, but refuse the console's login.
+pub const REFUSED: f64 = 2.0;
 /// The value of the `disk-failing` rule for a disk whose corruption recurs. A disk with a stuck repair has the value 1.
 pub const KEEPS_FAILING: f64 = 2.0;
 
@@ -84,7 +86,7 @@ impl RuleReadings {
             RuleKind::Quorum => {
                 let is_silent =
                     snapshot.gap(ClusterPart::Quorum).is_some() && snapshot.kind == Some(ClusterKind::Odradek);
-                is_reachable && (snapshot.quorum.is_some() || is_silent)
+                is_reachable && !snapshot.is_refused(ClusterPart::Quorum) && (snapshot.quorum.is_some() || is_silent)
             }
             // Without an active controller, the brokers report no voters.
             RuleKind::ControllerDown | RuleKind::Security | RuleKind::Store | RuleKind::Queue => {
@@ -114,7 +116,10 @@ fn of_kind(snapshot: &ClusterSnapshot, rule: &AlarmRule) -> Vec<SubjectReading> 
     let mut troubled =
         |name: String, value| SubjectReading { causes: causes.remove(&name).unwrap_or_default(), ..named(name, value) };
     match rule.kind {
-        RuleKind::Unreachable => vec![fault(String::new(), snapshot.outage().is_some())],
+        RuleKind::Unreachable if snapshot.is_refused(ClusterPart::Metadata) => {
+            vec![graded(named(String::new(), Some(REFUSED)))]
+        }
+        RuleKind::Unreachable => vec![graded(fault(String::new(), snapshot.outage().is_some()))],
         RuleKind::BrokerDown => snapshot.nodes.brokers.keys().map(|id| broker(snapshot, *id)).collect(),
         RuleKind::Quorum => match &snapshot.nodes.quorum {
             Some(quorum) if !quorum.diverged.is_empty() => vec![graded(named(String::new(), Some(ESTRANGED)))],
@@ -342,12 +347,18 @@ mod tests {
             (ClusterPart::Disks, RuleKind::DiskUsed, "?"),
             (ClusterPart::Groups, RuleKind::Lag, "old=? billing=9000 ?"),
         ] {
-            let gaps = vec![ReadingGap { part, since_ms: 0, message: String::new() }];
+            let gaps = vec![ReadingGap { part, ..Default::default() }];
             assert_eq!(
                 read(&ClusterSnapshot { gaps, nodes: NodeStates::default(), ..troubled() }, kind, "*"),
                 expected,
                 "{part:?} {kind:?}"
             );
+        }
+        for (part, kind, expected) in
+            [(ClusterPart::Metadata, RuleKind::Unreachable, "=2"), (ClusterPart::Quorum, RuleKind::Quorum, "?")]
+        {
+            let gaps = vec![ReadingGap { part, is_refusal: true, ..Default::default() }];
+            assert_eq!(read(&ClusterSnapshot { gaps, ..troubled() }, kind, "*"), expected, "a refused login: {kind:?}");
         }
         assert_eq!(read(&ClusterSnapshot::default(), RuleKind::Unreachable, "*"), "?");
     }

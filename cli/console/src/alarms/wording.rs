@@ -8,7 +8,7 @@ use odradek_terminal::output;
 use serde::{Deserialize, Serialize};
 
 use super::engine::AlarmChange;
-use super::readings::{ESTRANGED, KEEPS_FAILING};
+use super::readings::{ESTRANGED, KEEPS_FAILING, REFUSED};
 use super::rule::{AlarmLevel, AlarmRule, RuleKind, SubjectKind, ThresholdUnit};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
@@ -119,6 +119,9 @@ impl MessageLanguage {
                 let losses = if value == 1.0 { "loss" } else { "losses" };
                 (format!("has {value} {losses} that nobody has acknowledged"), format!("有 {value} 项数据丢失尚未确认"))
             }
+            RuleKind::Unreachable if value == REFUSED => {
+                ("refuses the console's login".into(), "拒绝了控制台的登录".into())
+            }
             RuleKind::Unreachable => ("does not respond".into(), "无法访问".into()),
             RuleKind::BrokerDown if value == ESTRANGED => {
                 ("runs, but the controllers have fenced it".into(), "仍在运行，但已被控制器隔离".into())
@@ -213,6 +216,10 @@ impl MessageLanguage {
     /// Like [`Self::advice`], but returns more specific advice if the alarm's worst `value` identifies a special fault.
     pub fn advice_for(self, kind: RuleKind, value: Option<f64>) -> &'static str {
         match kind {
+            RuleKind::Unreachable if value == Some(REFUSED) => self.pick(
+                "Put valid credentials into the console's --command-config file, and restart it. Other rules have no data meanwhile.",
+                "请在控制台的 --command-config 文件中填入有效凭据并重启控制台。在此期间其他规则无法判断。",
+            ),
             RuleKind::BrokerDown if value == Some(ESTRANGED) => self.pick(
                 "Read the broker's log. Check its connectivity to the controllers, its certificate, and its CLUSTER_ACTION permission.",
                 "请查看该 Broker 的日志，并检查它到控制器的网络、证书和 CLUSTER_ACTION 权限。",

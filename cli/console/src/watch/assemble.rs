@@ -38,6 +38,9 @@ pub(super) struct ClusterReadings {
     pub transactions: Vec<TransactionDescription>,
     pub configs: ConfigReading,
     pub gaps: BTreeMap<ClusterPart, ReadingGap>,
+    /// An outage that has ended, and the parts about nodes that have not been read since. Snapshots show the outage until
+    /// they have, because their older readings would look like failed nodes.
+    pub ending_outage: Option<(ReadingGap, BTreeSet<ClusterPart>)>,
     pub read_parts: BTreeSet<ClusterPart>,
     pub times: BTreeMap<ClusterPart, ReadingTime>,
 }
@@ -89,7 +92,8 @@ impl ClusterReadings {
         let expired =
             self.times.iter().filter(|(part, time)| time.is_expired(now_ms) && !self.gaps.contains_key(*part));
         let expired = expired.map(|(part, time)| ReadingGap::of_expiry(*part, time.at_ms));
-        self.gaps.values().cloned().chain(expired).collect()
+        let ending = self.ending_outage.iter().filter(|(_, unread)| !unread.is_empty()).map(|(gap, _)| gap);
+        self.gaps.values().chain(ending).cloned().chain(expired).collect()
     }
 
     fn judge_nodes(&self, snapshot: &ClusterSnapshot, metadata: &MetadataReading) -> NodeStates {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use odradek_client::error::ClientError;
+use odradek_client::error::{ClientError, Denial, ErrorKind};
 use odradek_common::config::HostPort;
 use odradek_node::{Backoff, World};
 use odradek_operations::cluster::{BrokerClient, Image};
@@ -170,7 +170,7 @@ impl<'a> ReadingSchedule<'a> {
             if !matches!(outcome, Ok(MetadataOutcome::Unchanged)) {
                 self.has_news.notify_one();
             }
-            self.note(ClusterPart::Metadata, outcome.is_ok(), outcome.err().map(|error| error.message));
+            self.note(ClusterPart::Metadata, outcome.is_ok(), outcome.err());
 
             if starts_round {
                 self.rounds.send_replace(refresh);
@@ -202,8 +202,10 @@ impl<'a> ReadingSchedule<'a> {
             if let Some(turn) = self.turn(is_round) {
                 let outcome = reader.read(&turn).await;
                 let is_read = outcome.is_ok();
-                let PartOutcome { intervals, gap } =
-                    outcome.unwrap_or_else(|error| PartOutcome { intervals: 12.0, gap: Some(error.message) });
+                let (intervals, gap) = match outcome {
+                    Ok(PartOutcome { intervals, gap }) => (intervals, gap.map(ClientError::failed)),
+                    Err(error) => (12.0, Some(error)),
+                };
 
                 pause = interval.mul_f64(intervals);
                 // Retry an incomplete read early, because most failures are brief, but back off so that a lasting one
@@ -241,20 +243,30 @@ impl<'a> ReadingSchedule<'a> {
 
     /// Records whether a part was read, and why it is incomplete if so. An ongoing failure keeps its original start
     /// time.
-    fn note(&self, part: ClusterPart, is_read: bool, gap: Option<String>) {
+    fn note(&self, part: ClusterPart, is_read: bool, gap: Option<ClientError>) {
         let mut readings = self.readings.borrow_mut();
         readings.read_parts.extend(is_read.then_some(part));
         let earlier = readings.gaps.remove(&part);
         if part == ClusterPart::Metadata {
+            if gap.is_some() {
+                readings.ending_outage = None;
+            } else if let Some(outage) = &earlier {
+                let quorum = self.channels.may_describe_cluster.then_some(ClusterPart::Quorum);
+                readings.ending_outage =
+                    Some((outage.clone(), quorum.into_iter().chain([ClusterPart::Brokers]).collect()));
+            }
             match (&earlier, &gap) {
                 (None, Some(error)) => tracing::warn!(event = "console.cluster_lost", %error, "no broker responds"),
                 (Some(_), None) => tracing::info!(event = "console.cluster_found", "a broker responds again"),
                 _ => {}
             }
+        } else if let Some((_, unread)) = &mut readings.ending_outage {
+            unread.remove(&part);
         }
-        if let Some(message) = gap {
+        if let Some(ClientError { kind, message, .. }) = gap {
+            let is_refusal = kind == ErrorKind::Denied(Denial::Login);
             let since_ms = earlier.map_or_else(|| self.world.timestamp().0, |earlier| earlier.since_ms);
-            readings.gaps.insert(part, ReadingGap { part, since_ms, message });
+            readings.gaps.insert(part, ReadingGap { part, since_ms, message, is_refusal });
         }
     }
 

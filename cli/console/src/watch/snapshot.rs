@@ -79,6 +79,10 @@ impl ClusterSnapshot {
         self.gap(ClusterPart::Metadata)
     }
 
+    pub fn is_refused(&self, part: ClusterPart) -> bool {
+        self.gap(part).is_some_and(|gap| gap.is_refusal)
+    }
+
     /// Returns true if the part's latest reading was complete and has not expired, and the cluster is reachable.
     pub fn is_fresh(&self, part: ClusterPart) -> bool {
         self.read_parts.contains(&part) && self.gap(part).is_none() && self.outage().is_none()
@@ -166,11 +170,18 @@ pub struct ReadingGap {
     pub part: ClusterPart,
     pub since_ms: i64,
     pub message: String,
+    /// True if the cluster has refused the watcher's login, which says nothing about its health.
+    pub is_refusal: bool,
 }
 
 impl ReadingGap {
     pub(super) fn of_expiry(part: ClusterPart, since_ms: i64) -> Self {
-        Self { part, since_ms, message: "the last reading is out of date, and the next one has not ended".to_owned() }
+        Self {
+            part,
+            since_ms,
+            message: "the last reading is out of date, and the next one has not ended".to_owned(),
+            is_refusal: false,
+        }
     }
 }
 

@@ -108,7 +108,11 @@ fn top(v: &Visit, age: Option<&Html>) -> Html {
         div #cluster-state {
             @if let Some(outage) = snapshot.outage() {
                 @let since = v.time(outage.since_ms);
-                (ui::tag(Tone::Bad, say!(v, { "no response since " (since) }, { "自 " (since) " 起无响应" })))
+                @if outage.is_refusal {
+                    (ui::tag(Tone::Bad, say!(v, { "login refused since " (since) }, { "自 " (since) " 起登录被拒绝" })))
+                } @else {
+                    (ui::tag(Tone::Bad, say!(v, { "no response since " (since) }, { "自 " (since) " 起无响应" })))
+                }
             } @else if snapshot.taken_ms > 0 {
                 (size(v, &snapshot))
                 @if let Some((tone, text)) = trouble(v, &snapshot) { " " (ui::tag(tone, text)) }

@@ -43,6 +43,7 @@ pub(super) fn page(v: &Visit) -> Page {
     Page::new(log_in, say!(v, { "Log in to "(name) }, { "登录 "(name) }))
         .lead(lead)
         .body(html! {
+            @if let Some(text) = ending(v) { (ui::notice(Tone::Good, text)) }
             @if v.is_guest() { (logout_button(v)) }
             @if let Some(link) = &sign_on {
                 (link)
@@ -51,6 +52,26 @@ pub(super) fn page(v: &Visit) -> Page {
             (form)
         })
         .status(if is_own_path { 200 } else { 401 })
+}
+
+impl Visit {
+    /// Ends the session if it belongs to `user`, whose password has been changed or deleted. Returns the address of the
+    /// login page that says so.
+    pub fn end_session_of(&self, user: &str, is_deleted: bool) -> Option<Url> {
+        if self.origin.user.as_deref() != Some(user) {
+            return None;
+        }
+        self.origin.logins.as_ref()?.log_out(self.origin.login_cookie.as_ref()?);
+        Some(Url::new(PATH).with("ended", if is_deleted { "deletion" } else { "password" }))
+    }
+}
+
+fn ending(v: &Visit) -> Option<&'static str> {
+    match v.param("ended") {
+        "password" => Some(v.t("The password is changed. Log in with the new one.", "密码已修改，请使用新密码登录。")),
+        "deletion" => Some(v.t("Your user is deleted.", "你的用户已删除。")),
+        _ => None,
+    }
 }
 
 pub(super) async fn log_in(v: &Visit) -> PageResult<Reply> {

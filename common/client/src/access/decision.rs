@@ -5,7 +5,9 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use odradek_common::security::{AclBinding, AclPermission, Identity, Operation, Resource, ResourceKind, UserGroups, group_name};
+use odradek_common::security::{
+    AclBinding, AclPermission, Identity, Operation, Resource, ResourceKind, UserGroups, group_name,
+};
 use odradek_metadata::acls::{AclIndex, AclPolicy, Caller, Verdict};
 use odradek_proto::admin::{AccessDecision, AccessRule, AlterAclsResponse};
 

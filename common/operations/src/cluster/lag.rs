@@ -318,7 +318,8 @@ fn first_unread(
 /// Returns the oldest open transaction of each partition with unread records. Errors are ignored, because they only
 /// make the explanation of the lag less complete.
 async fn open_transactions(relay: &Relay, groups: &BTreeMap<String, DescribeGroupResponse>) -> OpenTransactions {
-    let unread = groups.values().flat_map(|group| &group.offsets).filter(|one| is_unread(one) || one.uncommitted > Some(0));
+    let unread =
+        groups.values().flat_map(|group| &group.offsets).filter(|one| is_unread(one) || one.uncommitted > Some(0));
     let unread: BTreeSet<_> = unread.map(|one| (&one.topic, one.partition)).collect();
     let topics = unread
         .into_iter()
@@ -346,7 +347,10 @@ async fn find_reached(relay: &Relay, open: &mut OpenTransactions, groups: &BTree
     let before = groups.values().flat_map(|group| &group.offsets).filter_map(|one| {
         let end = open.get(&(one.topic.clone(), one.partition))?.first_offset;
         let committed = earliest_position(one).filter(|position| *position < end)?;
-        Some(((partition(one), committed), GroupOffset { committed: Some(committed), log_end: Some(end), ..one.clone() }))
+        Some((
+            (partition(one), committed),
+            GroupOffset { committed: Some(committed), log_end: Some(end), ..one.clone() },
+        ))
     });
     let before = BTreeMap::from_iter(before);
     let (found, _) = next_timestamps(relay, before.values().collect(), Isolation::ReadCommitted).await;

@@ -649,7 +649,9 @@ impl GroupLag {
                     rates.unwrap_or_default()
                 )
             }
-            LagReason::Stalled { partition, observed_ms } => format!("no commit of {topic}:{partition} advanced within {}", span(*observed_ms)),
+            LagReason::Stalled { partition, observed_ms } => {
+                format!("no commit of {topic}:{partition} advanced within {}", span(*observed_ms))
+            }
             LagReason::TooSlow { read_rate, write_rate } => {
                 format!("members read {} records/s, producers write {}", count(*read_rate), count(*write_rate))
             }

@@ -27,6 +27,9 @@ fn a_pager_hears_the_start_and_the_end_and_its_failure_is_on_the_overview() {
         console.wait_for("/", "1 alarm is firing")?;
         alarm("json", "add-channel pager --kind json --level critical")?;
         hooks.wait_for("/json", "[CRITICAL] Odradek shop: big")?;
+        let form = console.get("/alarms/save-channel?kind=json&channel=pager")?;
+        let other = format!("http://{}/other/", hooks.address);
+        console.submit(&form, "Preview", &[("url", &other)])?.expect("not told of the end of 1 firing alarm")?;
         rule("1kB", "warning")?;
         hooks.wait_for("/json", "[WITHDRAWN] Odradek shop: big")?;
 
@@ -38,6 +41,14 @@ fn a_pager_hears_the_start_and_the_end_and_its_failure_is_on_the_overview() {
         ensure!(rule("1280MiB", "warning")?.contains("1280 MiB"));
         console.wait_for("/", "Nothing needs you")?;
         ensure_eq!(hooks.accepted("/json").iter().filter(|body| body.contains("shop: big")).count(), 2);
+
+        alarm("moved", "add-channel untried --kind json")?;
+        console
+            .confirm(&console.get("/alarms/test-channel?name=untried")?, "")?
+            .expect("The test of untried failed")?;
+        console.wait_for("/", "1 alarm channel is failing")?;
+        alarm("", "delete-channel untried")?;
+        console.wait_for("/", "Nothing needs you")?;
 
         alarm("moved", "add-channel pager --kind json --heartbeat 5s")?;
         let page = console.wait_for("/", "1 alarm channel is failing")?;

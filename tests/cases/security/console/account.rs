@@ -22,7 +22,11 @@ fn users_log_in_after_the_password_of_the_consoles_account_has_changed() {
         let warning = "The console itself uses this user. Its charts and alarms stop";
         ensure!(preview("alice")?.expect(warning).is_err());
         console.get("/access/delete-user?name=admin")?.expect(warning)?;
-        console.confirm(preview("admin")?.expect(warning)?, "")?;
+        let rule = "odradek console alarm add unreachable --kind unreachable --for 0s";
+        console.run(&format!("{rule} --dir {}", console.dir().display()))?;
+        console
+            .confirm(preview("admin")?.expect(warning)?, "")?
+            .expect("The password is changed. Log in with the new")?;
 
         log_in_as_both(&console)?;
 
@@ -30,7 +34,8 @@ fn users_log_in_after_the_password_of_the_consoles_account_has_changed() {
         cluster.broker(1).kill()?;
         cluster.broker(1).start()?;
         log_in_as_both(&console)?;
-        console.wait_for("/", "own account cannot read the cluster")?.expect("Alarms may not work").map(drop)
+        console.wait_for("/", "own account cannot read the cluster")?.expect("Alarms may not work")?;
+        console.wait_for("/alarms", "refuses the console's login").map(drop)
     });
 }
 

@@ -194,7 +194,10 @@ async fn password_preview(v: &Visit, user: &str, is_new: bool, headline: Html) -
 
 async fn set_password(v: &Visit, (plan, password): PasswordChange, flash: Html) -> PageResult<Done> {
     match plan.apply(&v.cluster().await?, &password).await {
-        Ok(()) => Ok(Done::new(user_url(&format!("User:{}", plan.user)), flash)),
+        Ok(()) => {
+            let next = v.end_session_of(&plan.user, false).unwrap_or_else(|| user_url(&format!("User:{}", plan.user)));
+            Ok(Done::new(next, flash))
+        }
         Err(PasswordFailure { error, is_in_doubt: true }) => {
             let doubt = v.t(
                 "Some mechanisms may have the new password. Set it again.",
@@ -386,6 +389,7 @@ impl Action for DeleteUser {
     async fn apply(v: &Visit, plan: Self::Plan) -> PageResult<Done> {
         plan.apply(&v.cluster().await?).await.map_err(|error| refused(v, error))?;
         let who = name(&plan.user);
-        Ok(Done::new(Url::new(USERS), say!(v, { "Deleted " (who) "." }, { "已删除 " (who) "。" })))
+        let next = v.end_session_of(&plan.user, true).unwrap_or_else(|| Url::new(USERS));
+        Ok(Done::new(next, say!(v, { "Deleted " (who) "." }, { "已删除 " (who) "。" })))
     }
 }

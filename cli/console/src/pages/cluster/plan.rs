@@ -81,9 +81,15 @@ impl MovePlan {
         };
         let pace = inherited.map(|reach| throttle_effect(v, reach)).or_else(|| sum.pace(v, self.rate));
         let mut effects = sum.effects(v, &chosen.snapshot, pace);
-        if self.rate.is_some() && let running @ 1.. = moves::sharing_throttle(&chosen.client).await {
+        if self.rate.is_some()
+            && let running @ 1.. = moves::sharing_throttle(&chosen.client).await
+        {
             let running = v.counted(running, "running move", "个进行中的迁移");
-            let text = tr!(v, "This throttle also applies to {running}, and replaces any earlier rate.", "此限速同样适用于 {running}，并取代之前的速率。");
+            let text = tr!(
+                v,
+                "This throttle also applies to {running}, and replaces any earlier rate.",
+                "此限速同样适用于 {running}，并取代之前的速率。"
+            );
             effects.push(ActionEffect::warn(v.t("throttle", "限速"), text));
         }
         effects.extend(self.effects_by_controllers(v, chosen).await);

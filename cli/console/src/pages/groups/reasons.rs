@@ -40,7 +40,9 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
             return v.t("has finished all that is due", "已处理完所有到期记录").to_owned();
         }
         LagReason::NoCommits if lag.is_share => return v.t("has no start offset yet", "尚无起始位移").to_owned(),
-        LagReason::Stalled { .. } if lag.is_share => v.t(", and no record of one partition was finished", "，且有一个分区没有记录处理完毕"),
+        LagReason::Stalled { .. } if lag.is_share => {
+            v.t(", and no record of one partition was finished", "，且有一个分区没有记录处理完毕")
+        }
         LagReason::NotReady => {
             return v.t("waits for the topics of its topology", "正在等待其拓扑所需的主题").to_owned();
         }
@@ -73,7 +75,9 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
         LagReason::LocksExpire { .. } => v.t(" because locks expire", "，因为记录锁不断过期"),
         LagReason::Redelivered { .. } => v.t(" because deliveries fail", "，因为投递失败"),
         LagReason::OneMember { .. } => v.t(" on the partitions of one member", "，积压集中在一个成员的分区上"),
-        LagReason::Stalled { .. } => v.t(", and the offset of one partition has not advanced", "，且有一个分区的位移没有前进"),
+        LagReason::Stalled { .. } => {
+            v.t(", and the offset of one partition has not advanced", "，且有一个分区的位移没有前进")
+        }
         LagReason::TooSlow { .. } => v.t(", and is not catching up", "，且没有在追赶"),
         LagReason::CatchingUp { .. } => v.t(" and is catching up", "，正在追赶"),
         LagReason::Behind { .. } => "",
@@ -243,11 +247,19 @@ fn reason(v: &Reader, lag: &GroupLag) -> String {
         }
         LagReason::Stalled { partition, observed_ms } if lag.is_share => {
             let span = v.span_words(*observed_ms);
-            tr!(v, "No record of {topic}:{partition} was finished within {span}.", "{span}内 {topic}:{partition} 没有记录处理完毕。")
+            tr!(
+                v,
+                "No record of {topic}:{partition} was finished within {span}.",
+                "{span}内 {topic}:{partition} 没有记录处理完毕。"
+            )
         }
         LagReason::Stalled { partition, observed_ms } => {
             let span = v.span_words(*observed_ms);
-            tr!(v, "The offset of {topic}:{partition} has not advanced within {span}.", "{span}内 {topic}:{partition} 的位移没有前进。")
+            tr!(
+                v,
+                "The offset of {topic}:{partition} has not advanced within {span}.",
+                "{span}内 {topic}:{partition} 的位移没有前进。"
+            )
         }
         LagReason::NotReady => v
             .t(
