@@ -6,15 +6,18 @@
 //! retained in memory.
 
 use odradek_common::ControllerId;
+use odradek_common::security::{NodeKind, NodeName};
 use odradek_common::time::Instant;
 use odradek_controller_core::queries::BrokerProgress;
 use odradek_controller_core::quorum::{Controller, FollowerProgress, Observer, Quorum};
 use odradek_node::World;
+use odradek_node::problems::ProblemKind;
 use odradek_proto::admin::{ControllerStatus, NodeCondition};
 
 use crate::raft::RaftNode;
 use crate::raft::types::{NodeId, RaftInstant as _, WatchReceiver};
 use crate::raft::view::LogTail;
+use crate::security::ControllerSecurity;
 
 /// How many bytes of the log are read to find the timestamp of the first entry that a node lacks.
 const SEARCH_BYTES_MAX: usize = 64 * 1024;
@@ -92,13 +95,21 @@ pub fn lag(quorum: &Quorum, progress: &FollowerProgress) -> i64 {
 
 /// Returns the problems that nodes have reported to this controller, such as security settings that they cannot apply,
 /// and any mismatch in their groups claims or shared configs.
-pub fn node_conditions(world: &World, node: &RaftNode) -> Vec<NodeCondition> {
+pub fn node_conditions(world: &World, node: &RaftNode, security: &ControllerSecurity) -> Vec<NodeCondition> {
     let own_id = node.raft.server_metrics().borrow_watched().id;
     let own_id = number(own_id).0;
     let activity = node.view.activity();
     let mut conditions = activity.node_conditions.all(own_id, &world.problems, world.instant());
     conditions.extend(activity.groups_claims.conditions(own_id, world.instant(), world.timestamp()));
     conditions.extend(activity.shared_configs.check(&node.view.image(), world.timestamp()));
+    conditions.extend(security.check_operators().err().map(|refusal| NodeCondition {
+        node: NodeName { kind: NodeKind::Controller, id: own_id }.to_string(),
+        event: ProblemKind::SecurityConfigDiffers.event().to_owned(),
+        subject: String::new(),
+        message: refusal.message,
+        remedy: "restart the controller with those configs".to_owned(),
+        since_ms: world.timestamp().0,
+    }));
     conditions
 }
 

@@ -51,7 +51,7 @@ fn of_disagreement(image: &Image, disagreement: &ConfigDisagreement) -> Option<N
     let values = brokers.iter().map(|(value, ids)| format!("{} on {}", shown(value), named(ids)));
     let effect = match &safest {
         Some(value) => format!("until they agree, all of them use {}", shown(value)),
-        None if *config == SharedConfig::AUTHORIZER => "a broker without it allows all access".to_owned(),
+        None if *config == SharedConfig::AUTHORIZER => "a broker without it may allow all access".to_owned(),
         None => "each of them uses its own".to_owned(),
     };
     let message = format!("the brokers differ in {name}: {}; {effect}", Vec::from_iter(values).join(", but "));

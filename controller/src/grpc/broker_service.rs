@@ -385,7 +385,8 @@ impl BrokerService for BrokerApi {
             let listener = &*self.listener;
             let cluster_id = &*self.cluster_id;
             let first_sent_after = request.first_sent_after;
-            let call = QuorumCall { api_key, version, listener, cluster_id, first_sent_after };
+            let call =
+                QuorumCall { api_key, version, listener, cluster_id, security: &grant.security, first_sent_after };
 
             // Fail unless this controller is active, because only then is it sure to have the newest ACLs.
             self.decider.decide(|decider, _| decider.answer(())).await?;

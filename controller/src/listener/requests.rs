@@ -109,7 +109,8 @@ impl KafkaRequests {
             ) => {
                 let listener = &*self.listener;
                 let cluster_id = &*self.cluster_id;
-                let call = QuorumCall { api_key: key, version, listener, cluster_id, first_sent_after: None };
+                let security = &*self.security;
+                let call = QuorumCall { api_key: key, version, listener, cluster_id, security, first_sent_after: None };
                 let body = match authorize(call.operation()) {
                     Ok(()) => {
                         call.answer(&self.quorum_manager, frame.body.take_rest()).await.unwrap_or_else(|refusal| {

@@ -19,6 +19,7 @@ use prost::Message as _;
 use super::{QuorumManager, QuorumRefusal};
 use crate::decider::NotActive;
 use crate::raft::types::{NodeId, WatchReceiver};
+use crate::security::ControllerSecurity;
 
 /// A Kafka request about the quorum: DescribeQuorum, AddRaftVoter, RemoveRaftVoter or UnregisterController.
 pub struct QuorumCall<'a> {
@@ -27,6 +28,7 @@ pub struct QuorumCall<'a> {
     /// The name of the controllers' listener.
     pub listener: &'a str,
     pub cluster_id: &'a str,
+    pub security: &'a ControllerSecurity,
     /// Set only on a retry: a metadata offset from before the first attempt.
     pub first_sent_after: Option<i64>,
 }
@@ -54,7 +56,7 @@ impl QuorumCall<'_> {
                     let observers = known.controllers.iter().filter(|controller| !controller.is_voter);
                     let status = QuorumStatusResponse {
                         controllers: observers.map(|one| crate::quorum::controller_status(&known, one)).collect(),
-                        node_conditions: crate::quorum::node_conditions(&manager.world, &manager.node),
+                        node_conditions: crate::quorum::node_conditions(&manager.world, &manager.node, self.security),
                         open_losses: odradek_operations::cluster::losses::open(&image),
                         balance: manager.node.view.activity().balance.lock().clone(),
                         remote_backup_timestamp_ms: image.last_backup_at().map_or(0, |time| time.0),

@@ -3,15 +3,13 @@
 use std::time::Duration;
 
 use odradek_common::remote::keys::hex;
-use odradek_common::security::{NodeKind, NodeName, Operation, Resource};
-use odradek_node::problems::ProblemKind;
+use odradek_common::security::{Operation, Resource};
 use odradek_operations::cluster::losses;
 use odradek_proto::admin as proto;
 use tonic::{Code, Status};
 
 use super::{AdminApi, Call};
 use crate::quorum;
-use crate::raft::types::WatchReceiver;
 
 /// How long the quorum status waits for the decider, which blocks while the quorum is lost. The status must still
 /// report that loss, and then omits the brokers.
@@ -92,19 +90,7 @@ async fn own_view(call: &Call) -> proto::QuorumStatusResponse {
         last_caught_up_timestamp_ms: broker.progress.last_caught_up,
     });
 
-    let mut node_conditions = quorum::node_conditions(world, node);
-    if let Err(refusal) = call.grant.security.check_operators() {
-        let id = node.raft.server_metrics().borrow_watched().id;
-        node_conditions.push(proto::NodeCondition {
-            node: NodeName { kind: NodeKind::Controller, id: i32::try_from(id).unwrap_or(-1) }.to_string(),
-            event: ProblemKind::SecurityConfigDiffers.event().to_owned(),
-            subject: String::new(),
-            message: refusal.message,
-            remedy: "restart the controller with those configs".to_owned(),
-            since_ms: world.timestamp().0,
-        });
-    }
-
+    let node_conditions = quorum::node_conditions(world, node, &call.grant.security);
     let groups_claims = node.view.activity().groups_claims.own.lock().clone();
     proto::QuorumStatusResponse {
         cluster_id: api.cluster_id.to_string(),
