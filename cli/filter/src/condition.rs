@@ -158,7 +158,9 @@ mod tests {
             ("zip=1067", false),
             ("zip=01067", true),
             ("note=null", true),
-            ("note!=paid", true),
+            ("note!=paid", false),
+            ("note>=2026-01-31", false),
+            ("state!=null", true),
             ("note>5", false),
             ("n>5k", false),
             ("day>=2026-01-01", true),
@@ -173,6 +175,7 @@ mod tests {
             ("region=OR", true),
         ]);
         assert!(!FieldCondition::parse("n!=1").expect("valid").holds_for(b"{\xff"));
+        assert!(FieldCondition::parse("n=1").expect("valid").holds_for(b"\xef\xbb\xbf{\"n\": 1}"));
     }
 
     #[test]
@@ -189,6 +192,7 @@ mod tests {
             ("state in (new, 'paid') and zip not in (1067)", true),
             ("n in (1, 6.0) and note in (null) and to.city in (Köln) and not total in (59.9)", true),
             ("absent not in (1)", false),
+            ("note not in (paid) or not note=paid", false),
             ("city=Köln or price=1.1", false),
             ("city is null and not price is not null", true),
             ("$.n between 6 and 7 and total not between 1 and 9", true),

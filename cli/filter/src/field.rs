@@ -113,9 +113,9 @@ impl FieldSet {
     }
 
     /// Reads `value` once, and returns the fields of all paths. Of two members with the same name, the last one counts.
-    /// `NaN` and `Infinity` are accepted, because Python writes them.
+    /// `NaN` and `Infinity` are accepted, because Python writes them, and so is .NET's byte order mark.
     pub fn find<'a>(&self, value: &'a [u8]) -> FoundFields<'a> {
-        let json = simdutf8::basic::from_utf8(value).unwrap_or_default();
+        let json = simdutf8::basic::from_utf8(value).unwrap_or_default().trim_start_matches('\u{feff}');
         let mut found = FoundFields { json, spans: SmallVec::new() };
         found.spans.resize(self.nodes.len(), 0..0);
         if self.read(json, &mut found.spans).is_err()

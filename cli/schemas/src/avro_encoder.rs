@@ -1,5 +1,5 @@
 //! Encodes JSON in Avro's binary encoding. It accepts the JSON form that the `avro` decoder produces, so a displayed
-//! value can be edited and sent again. The exceptions are decimals with an exponent or beyond the range of an `i128`,
+//! value can be edited and sent again. The exceptions are decimals with an exponent,
 //! and values that violate their type, such as a malformed UUID.
 //!
 //! A missing field takes its default, and `avro_union` chooses the branch of a union.
@@ -14,6 +14,9 @@ use super::EncodeError;
 use super::input::write_zigzag;
 use super::json_input::{self, Member};
 use super::output::{DECODED_BYTES_MAX, timestamp};
+
+/// The most digits that always fit into the bytes of a decimal that the decoder accepts.
+const DECIMAL_DIGITS_MAX: usize = 307;
 
 /// The timestamp units, each with its length in nanoseconds.
 const TIME_UNITS: [(&str, i64); 4] =
@@ -198,14 +201,12 @@ fn scalar(schema: &AvroType, json: &str, out: &mut Vec<u8>) -> Option<()> {
         AvroType::UuidText => write_sized(out, string.filter(|text| Uuid::parse_str(text).is_ok())?.as_bytes()),
         AvroType::Uuid(layout) => write_bytes(out, *layout, Uuid::parse_str(&string?).ok()?.as_bytes())?,
         AvroType::Decimal { precision, scale, layout } => {
-            let number = unscaled(string.as_deref().unwrap_or(json), *scale)?;
-            let digits = number.unsigned_abs().checked_ilog10().unwrap_or(0) as usize + 1;
-            let bytes = (digits <= *precision).then(|| twos_complement(number))?;
+            let bytes = unscaled(string.as_deref().unwrap_or(json), *scale, *precision)?;
             match layout {
                 BytesLayout::Sized => write_sized(out, &bytes),
                 BytesLayout::Fixed(size) => {
                     let padding = size.checked_sub(bytes.len()).filter(|padding| *padding <= 128)?;
-                    out.extend(std::iter::repeat_n(if number < 0 { 0xff } else { 0 }, padding).chain(bytes));
+                    out.extend(std::iter::repeat_n(if bytes[0] >= 0x80 { 0xff } else { 0 }, padding).chain(bytes));
                 }
             }
         }
@@ -213,7 +214,7 @@ fn scalar(schema: &AvroType, json: &str, out: &mut Vec<u8>) -> Option<()> {
             let text = string.as_deref().unwrap_or(json);
             let mut inner = Vec::new();
             let scale = text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
-            write_sized(&mut inner, &twos_complement(unscaled(text, scale)?));
+            write_sized(&mut inner, &unscaled(text, scale, DECIMAL_DIGITS_MAX)?);
             write_zigzag(&mut inner, scale as i64);
             write_sized(out, &inner);
         }
@@ -227,7 +228,8 @@ pub fn description(schema: &AvroType) -> String {
         AvroType::Enum(symbols) => return format!("one of {}", symbols.join(", ")),
         AvroType::Bytes(BytesLayout::Fixed(size)) => return format!("{size} bytes in Base64"),
         AvroType::Decimal { precision, scale, .. } => {
-            return format!("a number with at most {} digits, {scale} of them after the point", precision.min(&38));
+            let digits = DECIMAL_DIGITS_MAX.min(*precision);
+            return format!("a number with at most {digits} digits, {scale} of them after the point");
         }
         AvroType::Bytes(BytesLayout::Sized) => "a string in Base64",
         AvroType::Record(_) | AvroType::Map(_) => "an object",
@@ -269,16 +271,29 @@ fn time(text: &str, unit: i128, style: TimeStyle) -> Option<i64> {
     i64::try_from(time.as_nanosecond() / unit).ok().filter(|_| time.as_nanosecond() % unit == 0)
 }
 
-/// Returns the decimal `text` multiplied by 10^`scale`, or `None` if it is invalid, has an exponent, overflows or would
-/// have to be rounded.
-fn unscaled(text: &str, scale: usize) -> Option<i128> {
+/// Returns the decimal `text` multiplied by 10^`scale`, in the shortest big-endian two's complement. Returns `None` if
+/// it is invalid, has an exponent or more than `precision` digits, or would have to be rounded.
+fn unscaled(text: &str, scale: usize, precision: usize) -> Option<Vec<u8>> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let fraction = Some(fraction.trim_end_matches('0')).filter(|fraction| fraction.len() <= scale && scale <= 1000)?;
-    format!("{whole}{fraction:0<scale$}").parse().ok().filter(|_| odradek_filter::number::is_number(text))
-}
+    let digits = format!("{whole}{fraction:0<scale$}");
+    let digits = digits.trim_start_matches(['-', '+']).trim_start_matches('0');
+    if digits.len() > precision.min(DECIMAL_DIGITS_MAX) || !odradek_filter::number::is_number(text) {
+        return None;
+    }
 
-/// Returns the shortest big-endian two's complement encoding of `number`.
-fn twos_complement(number: i128) -> Vec<u8> {
-    let sign_bits = if number < 0 { number.leading_ones() } else { number.leading_zeros() };
-    number.to_be_bytes()[(sign_bits as usize - 1) / 8..].to_vec()
+    // Two digits fit into a byte, and one more byte holds the sign.
+    let mut bytes = vec![0_u8; digits.len() / 2 + 2];
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    for digit in digits.chars() {
+        let mut carry = sign * digit.to_digit(10)? as i32;
+        for byte in bytes.iter_mut().rev() {
+            carry += i32::from(*byte) * 10;
+            *byte = carry as u8;
+            carry >>= 8;
+        }
+    }
+    let padding = bytes.windows(2).take_while(|pair| matches!(pair, [0, 0..=0x7f] | [0xff, 0x80..=0xff])).count();
+    bytes.drain(..padding);
+    Some(bytes)
 }

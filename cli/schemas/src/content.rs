@@ -4,7 +4,7 @@
 //! [`RegistrySchemas`].
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use odradek_formats::{RecordPart, SchemaFrame};
@@ -65,9 +65,13 @@ impl ContentFormat {
     }
 }
 
-/// The ID of a schema that the caller must fetch and add to [`RegistrySchemas`] before decoding again.
+/// What the caller must add to [`RegistrySchemas`] before decoding again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct MissingSchema(pub SchemaId);
+pub enum MissingSchema {
+    Id(SchemaId),
+    /// A key begins like a schema ID, and only the topic's other keys show whether it is one.
+    OfKeys,
+}
 
 /// The schemas that have been requested from the schema registry, each with the schema or the reason why it is
 /// unavailable.
@@ -77,6 +81,12 @@ pub struct RegistrySchemas {
     pub others: OtherSchemas,
     /// The number of schemas in `by_id` that a working schema registry has not provided.
     pub failures: usize,
+    /// The IDs in `by_id` of which the schema registry has said that they do not exist.
+    pub absent: BTreeSet<SchemaId>,
+    /// The reader's topic, until its keys have been sampled.
+    pub unsampled_topic: Option<String>,
+    /// The length of the topic's keys, if they are binary data without a schema, such as integers or UUIDs.
+    pub bare_key_length: Option<usize>,
 }
 
 /// What to do about a schema ID that has not been requested yet.
@@ -190,6 +200,11 @@ impl<'a> Content<'a> {
     }
 }
 
+/// Returns true if `raw` is UTF-8 without the control characters that only binary data has.
+pub fn is_text(raw: &[u8]) -> bool {
+    !raw.iter().any(is_binary) && std::str::from_utf8(raw).is_ok()
+}
+
 pub fn is_json(text: &str) -> bool {
     serde_json::from_str::<&RawValue>(text).is_ok()
 }
@@ -258,7 +273,7 @@ impl ContentDecoder {
             (RecordPart::Key, ContentFormat::Automatic, 8) => ContentFormat::Int64,
             _ => return None,
         };
-        (self.schema.is_none() && (raw.iter().any(is_binary) || std::str::from_utf8(raw).is_err())).then_some(format)
+        (self.schema.is_none() && !is_text(raw)).then_some(format)
     }
 
     fn file(&self) -> Option<&Schema> {
@@ -274,13 +289,18 @@ impl ContentDecoder {
             integer_format.is_none() || registry.failures < GUESSES_MAX || registry.by_id.contains_key(&frame.id)
         };
         let frame = SchemaFrame::in_prefix(raw).filter(|_| !unframed.as_ref().is_some_and(Content::is_decoded));
-        let content = match frame.filter(is_worth_asking) {
+        let is_guess = self.part == RecordPart::Key && self.format == ContentFormat::Automatic && self.schema.is_none();
+        if is_guess && frame.is_some() && registry.unsampled_topic.is_some() {
+            return Err(MissingSchema::OfKeys);
+        }
+        let is_bare = is_guess && registry.bare_key_length == Some(raw.len());
+        let content = match frame.filter(|frame| !is_bare && is_worth_asking(frame)) {
             Some(frame) => self.decode_framed(raw, frame, registry)?,
             None => unframed.unwrap_or_else(|| self.without_schema(raw)),
         };
-        // While the schema registry fails, a key that seems to name a schema may well do so.
-        let is_unknown = matches!(registry.others, OtherSchemas::Unusable(_))
-            && matches!(content.problem, Some(DecodeProblem::Unavailable { .. }));
+        // Unless the schema registry says that there is no such schema, a key that seems to name one may well do so.
+        let is_unknown =
+            matches!(&content.problem, Some(DecodeProblem::Unavailable { id, .. }) if !registry.absent.contains(id));
         Ok(match integer_format {
             Some(format) if !content.is_decoded() && !is_unknown => Content::of(raw, format, integer(raw, format)),
             _ => content,
@@ -298,7 +318,7 @@ impl ContentDecoder {
 
         let problem = match (registry.by_id.get(&id), &registry.others) {
             (Some(Ok(schema)), _) => return Ok(framed(schema)),
-            (None, OtherSchemas::Request) => return Err(MissingSchema(id)),
+            (None, OtherSchemas::Request) => return Err(MissingSchema::Id(id)),
             (None, OtherSchemas::NoRegistry) => DecodeProblem::NoRegistry { id },
             (None, OtherSchemas::TooMany) => {
                 DecodeProblem::Unavailable { id, reason: "the records name too many unknown schemas".into() }

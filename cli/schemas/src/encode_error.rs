@@ -29,7 +29,7 @@ pub enum EncodeError {
     #[error("${path} fits both {first} and {second}; name its branch, as in {example}")]
     AmbiguousBranch { path: String, first: String, second: String, example: String },
     #[error(
-        "it fits both {first} and {second}, and the topic has records of both; name its schema with --subject, \
+        "it fits both {first} and {second}, which are both event types of the topic; name its schema with --subject, \
          --message or a schema file"
     )]
     AmbiguousSchema { first: String, second: String },

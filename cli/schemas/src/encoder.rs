@@ -171,7 +171,7 @@ impl SchemaStore {
         };
         let decoder = self.decoder(topic, part, ContentFormat::Automatic);
         let is_meant = is_chosen
-            || matches!(self.habit(&decoder, recent).await, TopicHabit::Registry { .. })
+            || matches!(self.habit(topic, &decoder, recent).await, TopicHabit::Registry { .. })
             || self.has_subject(&subject, recent).await?;
 
         let registry = if is_meant { self.registry.find().await? } else { None };
@@ -205,7 +205,7 @@ impl SchemaStore {
         recent: &[Record],
     ) -> Result<Option<ContentEncoder>, EncoderError> {
         let decoder = self.decoder(topic, part, ContentFormat::Automatic);
-        let habit = self.habit(&decoder, recent).await;
+        let habit = self.habit(topic, &decoder, recent).await;
         let (used_id, used_message) = match &habit {
             TopicHabit::Registry { id, message, .. } => (Some(*id), message.as_deref()),
             _ => (None, None),
@@ -234,12 +234,43 @@ impl SchemaStore {
             None => used_message.and_then(|name| schema.select(name).ok()),
         };
         let schema = selected.map_or(schema, Arc::new);
-        let mut rivals = match habit {
-            TopicHabit::Registry { event_types, .. } if !is_chosen => event_types,
-            _ => Vec::new(),
-        };
-        rivals.retain(|rival| rival.name().zip(schema.name()).is_some_and(|(theirs, own)| theirs != own));
+        let mut rivals = Vec::new();
+        if !is_chosen && let TopicHabit::Registry { event_types, .. } = habit {
+            rivals = event_types;
+            if part == RecordPart::Value {
+                rivals.extend(Box::pin(self.registered_event_types(topic, &schema)).await?);
+            }
+        }
+        rivals.retain(|rival| rival.name().is_some_and(|name| schema.is_other_than(name)));
         Ok(Some(ContentEncoder::Schema { schema, id, rivals }))
+    }
+
+    /// Returns the topic's other event types, including rare ones, if `schema` has a subject named `TOPIC-RECORD`.
+    async fn registered_event_types(&self, topic: &str, schema: &Schema) -> Result<Vec<Arc<Schema>>, EncoderError> {
+        let Some(name) = schema.name() else { return Ok(Vec::new()) };
+        let Some(registry) = self.registry.find().await? else { return Ok(Vec::new()) };
+        let prefix = format!("{topic}-");
+        let own = format!("{prefix}{name}");
+        let subjects = match registry.subjects(false).await {
+            Ok(subjects) if subjects.contains(&own) => subjects,
+            Err(failure) if failure.is_general() => return Err(EncoderError::Subject { subject: own, failure }),
+            // A producer need not be allowed to list the subjects.
+            Ok(_) | Err(_) => return Ok(Vec::new()),
+        };
+
+        let mut event_types = Vec::new();
+        for subject in subjects {
+            // A name with a hyphen belongs to another topic, such as `TOPIC-retries`.
+            let Some(name) = subject.strip_prefix(&prefix).filter(|name| !name.contains('-')) else { continue };
+            let latest = if_present(compiled(&registry, registry.version(&subject, None)).await);
+            let latest = latest.map_err(|failure| EncoderError::Subject { subject: subject.clone(), failure })?;
+            let Some((latest, _)) = latest else { continue };
+            let latest = latest.select(name).map_or(latest, Arc::new);
+            if latest.name() == Some(name) {
+                event_types.push(latest);
+            }
+        }
+        Ok(event_types)
     }
 
     /// Returns the subject's latest schema with its ID or, if the default subject does not exist, the schema `used_id`
@@ -275,8 +306,11 @@ impl SchemaStore {
 
     /// Infers the topic's encoding from its `recent` records. Any record with a schema ID decides, so that one wrongly
     /// written record does not hide the schema of the others.
-    async fn habit(&self, decoder: &ContentDecoder, recent: &[Record]) -> TopicHabit {
-        let mut schemas = self.none_yet();
+    async fn habit(&self, topic: &str, decoder: &ContentDecoder, recent: &[Record]) -> TopicHabit {
+        let mut schemas = self.none_yet(topic);
+        if decoder.part == RecordPart::Key && decoder.schema.is_none() {
+            self.sample_keys(recent, &mut schemas).await;
+        }
         let mut formats = Vec::new();
         let mut newest = None;
         let mut event_types: Vec<Arc<Schema>> = Vec::new();

@@ -43,6 +43,7 @@ pub use odradek_formats::{
 pub use self::avro::UnionStyle;
 pub use self::content::{
     Content, ContentDecoder, ContentFormat, DecodeProblem, MissingSchema, OtherSchemas, RegistrySchemas, is_json,
+    is_text,
 };
 pub use self::encode_error::EncodeError;
 pub use self::encoder::{ContentEncoder, EncoderChoice, EncoderError};

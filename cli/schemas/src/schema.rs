@@ -65,6 +65,17 @@ impl Schema {
         self.message().or_else(|| self.identity().record_name.as_deref())
     }
 
+    /// Returns true if this schema has a name, and `name` is neither that nor one of its Avro aliases.
+    pub(super) fn is_other_than(&self, name: &str) -> bool {
+        let Some(own) = self.name() else { return false };
+        let namespace = own.rfind('.').map_or("", |dot| &own[..=dot]);
+        let json: serde_json::Value = serde_json::from_str(&self.source.text).unwrap_or_default();
+        let mut aliases = json["aliases"].as_array().into_iter().flatten().filter_map(serde_json::Value::as_str);
+        own != name
+            && !aliases
+                .any(|alias| alias.trim_start_matches('.') == name || name.strip_prefix(namespace) == Some(alias))
+    }
+
     fn identity(&self) -> &SchemaIdentity {
         self.identity.get_or_init(|| {
             let source = &*self.source;

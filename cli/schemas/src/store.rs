@@ -13,7 +13,7 @@ use crate::internal::InternalTopic;
 use crate::registry::{RegistryClient, RegistryFailure, RegistryFinder, SchemaVersion, if_present};
 use crate::{
     Content, ContentDecoder, ContentFormat, MissingSchema, OtherSchemas, RecordPart, RegistrySchemas, Schema,
-    SchemaFile, SchemaFileError, SchemaFrame, SchemaId, SchemaLanguage, SchemaSource,
+    SchemaFile, SchemaFileError, SchemaFrame, SchemaId, SchemaLanguage, SchemaSource, is_text,
 };
 
 /// A reader stops requesting schemas after this many failures, because arbitrary binary data can look like any number
@@ -64,15 +64,58 @@ impl SchemaStore {
         self.files.contains_key(&(topic.to_owned(), part)) || !matches!(self.registry.find().await, Ok(None))
     }
 
-    /// Returns the empty schema set with which a reader starts. The schema registry is contacted only once a record
-    /// names a schema.
-    pub fn none_yet(&self) -> RegistrySchemas {
-        RegistrySchemas { others: OtherSchemas::Request, ..Default::default() }
+    /// Returns the empty schema set with which a reader of `topic` starts. The schema registry is contacted only once a
+    /// record names a schema.
+    pub fn none_yet(&self, topic: &str) -> RegistrySchemas {
+        RegistrySchemas { others: OtherSchemas::Request, unsampled_topic: Some(topic.to_owned()), ..Default::default() }
+    }
+
+    /// Adds what is missing to a reader's `schemas`.
+    pub async fn add(&self, missing: MissingSchema, schemas: &mut RegistrySchemas) {
+        match missing {
+            MissingSchema::Id(id) => self.add_schema(id, schemas).await,
+            MissingSchema::OfKeys => {
+                let topic = schemas.unsampled_topic.clone().unwrap_or_default();
+                let recent = Box::pin(self.recent_records(&topic)).await;
+                self.sample_keys(&recent, schemas).await;
+            }
+        }
+    }
+
+    /// Returns a few of the topic's newest records, or none if it cannot be read.
+    pub async fn recent_records(&self, topic: &str) -> Vec<Record> {
+        match self.registry.client.topic(topic).await {
+            Ok(topic) => topic.recent_records().await,
+            Err(_) => Vec::new(),
+        }
+    }
+
+    /// Notes in `schemas` whether most `recent` keys are binary data of one length without a schema. Some keys of such
+    /// a topic begin like a schema ID, and another topic's schema may even decode them.
+    pub async fn sample_keys(&self, recent: &[Record], schemas: &mut RegistrySchemas) {
+        schemas.unsampled_topic = None;
+        let decoder = ContentDecoder { part: RecordPart::Key, ..Default::default() };
+        let mut keys = 0_usize;
+        let mut bare_by_length = BTreeMap::<usize, usize>::new();
+        for record in recent {
+            let Some(raw) = record.key.as_deref() else { continue };
+            let decode = |schemas: &RegistrySchemas| decoder.decode(raw, Some(raw), headers_of(record), schemas);
+            let missing = decode(schemas).err();
+            if let Some(MissingSchema::Id(id)) = missing {
+                self.add_schema(id, schemas).await;
+            }
+            keys += 1;
+            if !is_text(raw) && decode(schemas).is_ok_and(|content| content.named_schema().is_none()) {
+                *bare_by_length.entry(raw.len()).or_default() += 1;
+            }
+        }
+        schemas.bare_key_length =
+            bare_by_length.into_iter().find(|(_, bare)| 2 * *bare > keys).map(|(length, _)| length);
     }
 
     /// Fetches the schema `id`, and adds it or the failure to a reader's `schemas`. Failures are not cached, so the
     /// next reader retries.
-    pub async fn add(&self, id: SchemaId, schemas: &mut RegistrySchemas) {
+    async fn add_schema(&self, id: SchemaId, schemas: &mut RegistrySchemas) {
         let cached =
             self.cache.lock().get(&id).filter(|(at, _)| at.elapsed() < CACHE_AGE_MAX).map(|(_, schema)| schema.clone());
         let found = match cached {
@@ -97,6 +140,9 @@ impl SchemaStore {
             if schemas.failures >= FAILURES_MAX {
                 schemas.others = OtherSchemas::TooMany;
             }
+        }
+        if found.as_ref().is_err_and(RegistryFailure::is_absent) {
+            schemas.absent.insert(id);
         }
         schemas.by_id.insert(id, found.map_err(|failure| failure.to_string().into()));
     }
@@ -137,7 +183,7 @@ impl SchemaStore {
         loop {
             match decoder.decode(raw, record.key.as_deref(), headers_of(record), schemas) {
                 Ok(content) => return Some(content),
-                Err(MissingSchema(id)) => self.add(id, schemas).await,
+                Err(missing) => self.add(missing, schemas).await,
             }
         }
     }

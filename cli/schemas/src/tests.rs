@@ -210,7 +210,7 @@ fn the_framing_selects_the_schema_and_the_message() {
     let of_file = ContentDecoder { schema: Some(proto(None)), ..Default::default() };
     assert_eq!(read(&of_file, raw, &registry).unwrap().readable(), br#"{"sku":"YQ=="}"#);
     registry.others = OtherSchemas::Request;
-    assert_eq!(read(&decoder, raw, &registry).err(), Some(MissingSchema(SchemaId::Number(7))));
+    assert_eq!(read(&decoder, raw, &registry).err(), Some(MissingSchema::Id(SchemaId::Number(7))));
     registry.by_id.insert(SchemaId::Number(7), Ok(proto(None)));
     assert_eq!(read(&decoder, raw, &registry).unwrap().readable(), br#"{"sku":"YQ=="}"#);
 }
@@ -269,7 +269,13 @@ fn a_key_is_an_integer_unless_it_is_text_or_a_schema_decodes_it() {
     let mut registry = RegistrySchemas { others: OtherSchemas::Request, ..Default::default() };
     registry.by_id.insert(SchemaId::Number(1), Ok(avro(r#""string""#)));
     let unknown = b"\0\0\0\0\x02\0\0\0";
-    assert_eq!(read(&decoder, unknown, &registry).err(), Some(MissingSchema(SchemaId::Number(2))));
+    assert_eq!(read(&decoder, unknown, &registry).err(), Some(MissingSchema::Id(SchemaId::Number(2))));
+    // A refusal does not show that the schema is absent.
+    registry.by_id.insert(SchemaId::Number(2), Err("forbidden".into()));
+    assert_eq!(read(&decoder, unknown, &registry).unwrap().named_schema(), Some(SchemaId::Number(2)));
+    registry.absent.insert(SchemaId::Number(2));
+    assert_eq!(read(&decoder, unknown, &registry).unwrap().readable(), b"33554432");
+    registry.by_id.remove(&SchemaId::Number(2));
     // Integer keys must not use up the requests that values need.
     registry.failures = 4;
     for (raw, text) in [
@@ -283,6 +289,29 @@ fn a_key_is_an_integer_unless_it_is_text_or_a_schema_decodes_it() {
     ] {
         assert_eq!(read(&decoder, raw, &registry).unwrap().readable(), text.as_bytes());
     }
+}
+
+#[test]
+fn a_decimal_may_be_wider_than_any_integer() {
+    let schema = avro(r#"{"type": "bytes", "logicalType": "decimal", "precision": 76, "scale": 38}"#);
+    let nines = "9".repeat(38);
+    for json in [format!("{nines}.{nines}"), format!("-{nines}.{nines}"), format!("12.{:0<38}", 5)] {
+        assert_eq!(schema.decode(&schema.encode(&json, None).unwrap()), Ok(json));
+    }
+    let problem = schema.encode(&format!("1{nines}"), None).unwrap_err().to_string();
+    assert!(problem.contains("at most 76 digits"), "{problem}");
+
+    let whole = avro(r#"{"type": "bytes", "logicalType": "decimal", "precision": 3}"#);
+    for (json, bytes) in [("0", &b"\x02\0"[..]), ("128", b"\x04\0\x80"), ("-128", b"\x02\x80"), ("-1", b"\x02\xff")] {
+        assert_eq!(whole.encode(json, None).unwrap(), bytes, "{json}");
+    }
+}
+
+#[test]
+fn a_former_name_is_no_other_event_type() {
+    let schema = avro(r#"{"type": "record", "name": "v2.Order", "aliases": ["v1.Order", "Cart"], "fields": []}"#);
+    let names = ["v2.Order", "v1.Order", "v2.Cart", "v1.Cart", "v3.Order"];
+    assert_eq!(names.map(|name| schema.is_other_than(name)), [false, false, false, true, true]);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use std::error::Error;
 use std::ops::Range;
 
 use odradek_records::{Batch, payload, raw_records};
-use odradek_schemas::{MissingSchema, SchemaId};
+use odradek_schemas::MissingSchema;
 
 use self::partition::{PartitionSearch, PendingRow};
 use crate::{DecodedRecord, RecordMatcher, RecordView};
@@ -58,7 +58,7 @@ pub struct SearchRound {
 pub enum ScanOutcome {
     Done,
     /// The caller must add this schema to the matcher, and then pass the same batches again.
-    NeedsSchema(SchemaId),
+    NeedsSchema(MissingSchema),
     /// `must_stop` returned true.
     Stopped,
 }
@@ -263,10 +263,10 @@ impl Search {
             let writer = self.writer.as_ref().filter(|_| self.rows_left > 0 || self.order != SearchOrder::Arrival);
             let found = match self.matcher.test(view, writer.is_some()) {
                 Ok(found) => found,
-                Err(MissingSchema(id)) => return Ok(ScanOutcome::NeedsSchema(id)),
+                Err(missing) => return Ok(ScanOutcome::NeedsSchema(missing)),
             };
             let sort_key = if self.merges_by_offset { view.offset } else { view.timestamp };
-            partition.note_record(view.offset, sort_key, raw.bytes.len());
+            let sort_key = partition.note_record(view.offset, sort_key, raw.bytes.len());
             self.counts.reached = Some(view.timestamp);
             unchecked_bytes += raw.bytes.len() as u64;
 

@@ -188,15 +188,15 @@ async fn describe(context: &Context, typed: Vec<String>) -> Result<(), ClientErr
     let names = selection::topic_names(&mut admin, typed).await?;
     let outcomes = describe_each(&mut admin, &names).await?;
     let survey = TierSurvey::read(context, outcomes.iter().flatten()).await;
-    for (position, outcome) in outcomes.into_iter().enumerate() {
-        let answer = outcome?;
+    let failures = Vec::from_iter(outcomes.iter().filter_map(|outcome| outcome.as_ref().err()).cloned());
+    for (position, answer) in outcomes.into_iter().flatten().enumerate() {
         let tiers = survey.of(&answer);
         let report = TopicReport::new(answer, &tiers);
         let format = context.output;
         output::print(format, &report, |report| page(report, format).apart(position > 0))?;
     }
     admin.stale_warning().into_iter().for_each(output::note);
-    Ok(())
+    output::fail_with_all(failures)
 }
 
 fn page(description: &TopicReport, format: output::OutputFormat) -> Page {

@@ -271,7 +271,11 @@ impl Expression {
             Self::FieldCompare(field, comparison, operand) => {
                 compare_field(parsed.value_field(field)?, *comparison, operand)
             }
-            Self::FieldIn(field, list) => Some(list.has_field(parsed.value_field(field)?)),
+            Self::FieldIn(field, list) => {
+                let json = parsed.value_field(field)?;
+                let is_listed = list.has_field(json);
+                (is_listed || json != "null").then_some(is_listed)
+            }
             Self::In(operand, list) => {
                 let value = operand.value(parsed);
                 let stored = if list.has_byte_strings() { operand.stored(record) } else { None };
@@ -327,8 +331,12 @@ impl Expression {
     }
 }
 
-/// Compares a JSON field with untyped text. Returns `None` for an ordering comparison between a number and text.
+/// Compares a JSON field with untyped text. Returns `None` for an ordering comparison between a number and text, and
+/// for a null field unless the comparison asks for null.
 fn compare_field(json: &str, comparison: Comparison, operand: &str) -> Option<bool> {
+    if json == "null" && !(comparison.is_equality() && operand == "null") {
+        return None;
+    }
     let field = unquoted(json);
     // Strings are tested for equality as text but ordered as numbers: the postcode "01067" is not 1067, but the price
     // "59.90" is above 50.

@@ -30,7 +30,7 @@ pub enum RegistryOrigin {
 }
 
 pub struct RegistryFinder {
-    client: Client,
+    pub(crate) client: Client,
     pub origin: RegistryOrigin,
     /// The configured URLs. `None` means that the brokers' URLs are used, and an empty list that the user wants no
     /// schema registry.

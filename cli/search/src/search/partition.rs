@@ -9,6 +9,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 const STEP_GROWTH: i64 = 4;
+/// In a backward search, a record lends its sort key to this many later ones that have lower keys. These would otherwise
+/// hold back the rows before them. The limit keeps a clock that is ahead from promoting a whole window.
+const LATE_RECORDS_MAX: usize = 16;
 
 pub struct PendingRow {
     pub offset: i64,
@@ -46,6 +49,9 @@ struct ScanWindow {
     /// of `offsets`.
     rows: VecDeque<PendingRow>,
     first_key: Option<i64>,
+    /// The highest recent sort key, and the number of later records that may still take it.
+    peak_key: i64,
+    peak_uses: usize,
 }
 
 impl PartitionSearch {
@@ -77,6 +83,8 @@ impl PartitionSearch {
             is_full: false,
             rows: VecDeque::new(),
             first_key: None,
+            peak_key: i64::MIN,
+            peak_uses: 0,
         });
         offsets
     }
@@ -104,16 +112,25 @@ impl PartitionSearch {
         self.step = self.step.max(offsets);
     }
 
+    /// Records that a record has been scanned, and returns the sort key for its row.
     #[inline]
-    pub fn note_record(&mut self, offset: i64, sort_key: i64, bytes: usize) {
+    pub fn note_record(&mut self, offset: i64, sort_key: i64, bytes: usize) -> i64 {
         self.advance(offset.saturating_add(1));
-        let Some(window) = &mut self.window else { return };
+        let Some(window) = &mut self.window else { return sort_key };
         window.scanned_bytes += bytes as u64;
-        if self.is_backward {
-            window.first_key = window.first_key.or(Some(sort_key));
-        } else {
+        if !self.is_backward {
             self.edge_key = Some(sort_key);
+            return sort_key;
         }
+
+        window.first_key = window.first_key.or(Some(sort_key));
+        if sort_key < window.peak_key && window.peak_uses > 0 {
+            window.peak_uses -= 1;
+        } else {
+            window.peak_key = sort_key;
+            window.peak_uses = LATE_RECORDS_MAX;
+        }
+        window.peak_key
     }
 
     /// Adds the row for the record last passed to `note_record`. If the rows exceed the limits, the window shrinks, and

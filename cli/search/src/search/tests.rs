@@ -140,6 +140,14 @@ fn rows_beyond_the_memory_limit_are_found_by_later_windows() {
 }
 
 #[test]
+fn a_late_record_does_not_hold_back_its_partition() {
+    let log = |times: Vec<i64>| batches(&times.into_iter().map(|time| (time, true)).collect());
+    let stored = [log((100..120).collect()), log((200..220).chain([1]).collect())];
+    let mut search = search([(0, 0..20), (1, 0..21)].into(), SearchOrder::NewestFirst, 3, 0);
+    assert_eq!(page(&mut search, &stored, usize::MAX), [[1, 20, 1], [1, 19, 219], [1, 18, 218]]);
+}
+
+#[test]
 fn a_first_page_reads_little() {
     let stored = [batches(&(0..7000).map(|time| (time, true)).collect())];
     let mut search = search([(0, 0..7000)].into(), SearchOrder::NewestFirst, 3, 0);

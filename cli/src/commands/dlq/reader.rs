@@ -127,8 +127,13 @@ impl<'a> SelectedLetters<'a> {
             } else {
                 self.unfiltered += usize::from(self.filter.is_some() && readable.is_none());
             }
-            if self.filter.as_ref().is_none_or(|filter| readable.as_ref().is_some_and(|record| filter.matches(record)))
-            {
+            let decodes = self.selection.decoding.is_on();
+            let matches = |filter: &mut ConsumeFilter| match &readable {
+                Some(record) if decodes => filter.matches(record),
+                Some(record) => filter.matches_stored(record),
+                None => false,
+            };
+            if self.filter.as_mut().is_none_or(matches) {
                 return Ok(Some(SelectedLetter { letter, original, readable }));
             }
         }
@@ -156,6 +161,7 @@ impl<'a> SelectedLetters<'a> {
 
     /// Fails if an original record could not be decoded, because a filter may then have missed it.
     pub fn check_decoded(&self) -> Result<(), ClientError> {
+        self.filter.iter().try_for_each(|filter| filter.check_readable("add --decode"))?;
         check_all_decoded(self.decoders.values().flatten())
     }
 

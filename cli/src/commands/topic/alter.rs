@@ -43,7 +43,10 @@ pub async fn alter(context: &Context, command: TopicAlterArgs) -> Result<(), Cli
     let mut planned = plan(admin, &mut topics, replication_factor).await?;
     if let Some(partitions) = partitions {
         let lists = command.assignment.as_ref().map_or(&[][..], |lists| &lists.0);
-        let requests = remaining(&topics).map(|(topic, before)| growth(topic, before..partitions, lists)).collect();
+        // A repeated run must reach the replication factor of a topic that has its partitions already.
+        let may_keep_count = replication_factor.is_some() && lists.is_empty();
+        let growing = remaining(&topics).filter(|(_, before)| !may_keep_count || *before != partitions);
+        let requests = growing.map(|(topic, before)| growth(topic, before..partitions, lists)).collect();
         let errors = add_partitions_to_each(admin, requests, validate_only).await?;
         topics.extend(errors.into_iter().map(|(topic, error)| (topic, Err(error))));
         planned = plan(admin, &mut topics, replication_factor).await?;
@@ -63,7 +66,8 @@ pub async fn alter(context: &Context, command: TopicAlterArgs) -> Result<(), Cli
                     topic: &topic,
                     partitions: partitions.unwrap_or(partitions_before),
                     partitions_before,
-                    altered: !validate_only && (partitions.is_some() || partitions_reassigned > 0),
+                    altered: !validate_only
+                        && (partitions.is_some_and(|count| count != partitions_before) || partitions_reassigned > 0),
                     replication_factor,
                     partitions_reassigned,
                 };

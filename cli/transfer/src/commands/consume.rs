@@ -95,6 +95,7 @@ pub async fn execute(context: &Context, mut command: ConsumeArgs) -> Result<(), 
         output::fail_with_all(readers.iter().filter_map(|reader| reader.check_gaps().err()).collect())?;
     }
     readers.iter().try_for_each(|reader| reader.consumer.check_complete())?;
+    readers.iter().try_for_each(|reader| reader.filter.check_readable("add --decode"))?;
     decoding::check_all_decoded(readers.iter().filter_map(|reader| reader.decoder.as_ref()))
 }
 

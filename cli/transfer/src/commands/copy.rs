@@ -40,6 +40,8 @@ const PACE_AHEAD: Duration = Duration::from_millis(20);
 /// The most time that the rate limiter catches up on after a stall, so that a longer pause does not cause a longer
 /// burst.
 const PACE_BEHIND: Duration = Duration::from_millis(250);
+const DECODED_COPY: &str =
+    "pipe `odradek consume --decode -o json` with this filter into `odradek produce --format json --encode`";
 
 #[derive(Default, Serialize)]
 struct CopySummary {
@@ -85,7 +87,11 @@ pub async fn run(context: &Context, command: TopicCopyArgs) -> Result<(), Client
 
     let brokers = target_context.each_broker().await.map_err(of_target)?;
     let is_same_cluster = brokers.cluster_id == reader.consumer.cluster.brokers.cluster_id;
-    let mut schemas = if is_same_cluster { None } else { SchemaComparison::new(context, target_context, &command)? };
+    let mut schemas = if is_same_cluster {
+        None
+    } else {
+        SchemaComparison::new(context, &reader.consumer.cluster, target_context, &command).await?
+    };
 
     let mut summary = CopySummary {
         source: command.source.clone(),
@@ -99,6 +105,10 @@ pub async fn run(context: &Context, command: TopicCopyArgs) -> Result<(), Client
     if command.dry_run {
         count(&mut reader, &mut schemas, &mut summary).await?;
     } else {
+        // A copy that its first records show to be impossible leaves no empty topic behind.
+        let may_be_refused = schemas.is_some() || !command.selection.filter.is_empty();
+        let first =
+            if may_be_refused && !command.follow { next_records(&mut reader, &mut schemas).await? } else { None };
         let target = match existing {
             Some(target) => target,
             None => {
@@ -116,7 +126,7 @@ pub async fn run(context: &Context, command: TopicCopyArgs) -> Result<(), Client
             CopyWriter::new(context, &command, target, placement, &mut summary).await.map_err(of_target)?;
 
         interrupt = Interrupt::catch()?;
-        let copied = interrupt.or(writer.copy(&mut reader, &mut schemas)).await;
+        let copied = interrupt.or(writer.copy(first.unwrap_or_default(), &mut reader, &mut schemas)).await;
         reader.progress.clear();
         writer.finish(copied.unwrap_or(Ok(()))).await.map_err(|failure| match failure {
             CopyFailure::Source(error) => error,
@@ -171,12 +181,13 @@ async fn placement(command: &TopicCopyArgs, source: &TopicClient, target: &Topic
     }
 }
 
-/// Returns the next records, unless they would mean something else in the target.
+/// Returns the next records, unless the filter cannot read them or they would mean something else in the target.
 async fn next_records(
     reader: &mut TopicReader,
     schemas: &mut Option<SchemaComparison>,
 ) -> Result<Option<Vec<FetchedRecords>>, ClientError> {
     let found = reader.next().await?;
+    reader.filter.check_readable(DECODED_COPY)?;
     if let Some((schemas, found)) = schemas.as_mut().zip(found.as_ref()) {
         schemas.check(found).await?;
     }
@@ -270,10 +281,12 @@ impl<'a> CopyWriter<'a> {
 
     async fn copy(
         &mut self,
+        first: Vec<FetchedRecords>,
         reader: &mut TopicReader,
         schemas: &mut Option<SchemaComparison>,
     ) -> Result<(), CopyFailure> {
-        while let Some(found) = next_records(reader, schemas).await.map_err(CopyFailure::Source)? {
+        let mut next = Some(first);
+        while let Some(found) = next {
             let partition_count = self.watcher.partition_count();
             self.producer.grow_to(partition_count);
             let is_alike = !self.repartitions && partition_count == reader.consumer.cluster.partitions.len();
@@ -296,6 +309,7 @@ impl<'a> CopyWriter<'a> {
                 }
             }
             self.flush(reader).await.map_err(CopyFailure::Target)?;
+            next = next_records(reader, schemas).await.map_err(CopyFailure::Source)?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ mod charset;
 mod csv;
 mod encoding;
 mod lines;
-mod plain_json;
+mod plain_text;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -114,15 +114,7 @@ pub fn write_decoded(
     write_after(out, r#","timestamp":"#, (timestamp >= 0).then(|| time::format(timestamp)))?;
 
     for (name, bytes, encoding) in [("key", &record.key, &encodings.key), ("value", &record.value, &encodings.value)] {
-        out.write_all(b",\"")?;
-        out.write_all(name.as_bytes())?;
-        let bytes = bytes.as_deref();
-        match bytes.map(str::from_utf8).transpose() {
-            Ok(text) => write_after(out, "\":", text)?,
-            Err(_) => {
-                write!(out, r#"":{},"{name}_hex":"{}""#, hex_marker(name), hex::encode(bytes.unwrap_or_default()))?
-            }
-        }
+        write_bytes(out, name, bytes.as_deref())?;
         if let Some(encoding) = encoding {
             out.write_all(b",\"")?;
             out.write_all(name.as_bytes())?;
@@ -130,8 +122,24 @@ pub fn write_decoded(
         }
     }
 
-    write_after(out, r#","headers":"#, Vec::from_iter(record.headers.iter().map(JsonHeader::new)))?;
-    out.write_all(b"}\n")
+    out.write_all(br#","headers":["#)?;
+    for (position, header) in record.headers.iter().enumerate() {
+        let prefix = if position == 0 { r#"{"name":"# } else { r#",{"name":"# };
+        write_after(out, prefix, String::from_utf8_lossy(&header.key))?;
+        write_bytes(out, "value", header.value.as_deref())?;
+        out.write_all(b"}")?;
+    }
+    out.write_all(b"]}\n")
+}
+
+/// Writes a comma and the member `name`, or its marker and its hexadecimal form.
+fn write_bytes(out: &mut impl Write, name: &str, bytes: Option<&[u8]>) -> io::Result<()> {
+    out.write_all(b",\"")?;
+    out.write_all(name.as_bytes())?;
+    match bytes.map(str::from_utf8).transpose() {
+        Ok(text) => write_after(out, "\":", text),
+        Err(_) => write!(out, r#"":{},"{name}_hex":"{}""#, hex_marker(name), hex::encode(bytes.unwrap_or_default())),
+    }
 }
 
 fn write_after(out: &mut impl Write, prefix: &str, value: impl Serialize) -> io::Result<()> {
@@ -139,7 +147,7 @@ fn write_after(out: &mut impl Write, prefix: &str, value: impl Serialize) -> io:
     Ok(serde_json::to_writer(out, &value)?)
 }
 
-/// Returns the JSON that stands in for a binary key or value.
+/// Returns the JSON that stands in for a binary key, value or header.
 fn hex_marker(field: &str) -> String {
     format!(r#"{{"see":"{field}_hex"}}"#)
 }
@@ -193,7 +201,8 @@ mod tests {
             "{\"topic\":\"t\",\"partition\":3,\"offset\":7,\"timestamp_ms\":1763793600250,\
              \"timestamp\":\"2025-11-22T06:40:00.250Z\",\"key\":\"k\",\
              \"value\":{\"see\":\"value_hex\"},\"value_hex\":\"ff00\",\
-             \"headers\":[{\"name\":\"h\",\"value\":null},{\"name\":\"h\",\"value_hex\":\"80\"}]}\n"
+             \"headers\":[{\"name\":\"h\",\"value\":null},\
+             {\"name\":\"h\",\"value\":{\"see\":\"value_hex\"},\"value_hex\":\"80\"}]}\n"
         );
         let headers = record.headers.iter().map(|header| (header.key.clone(), header.value.clone())).collect();
         let expected = ProducerRecord {
@@ -251,6 +260,7 @@ mod tests {
             (r#"{"value": "v", "value_hex": "00"}"#, "both"),
             (r#"{"key": "k", "value": {"see": "value_hex"}, "headers": []}"#, "has lost value_hex"),
             (r#"{"key": {"see": "key_hex"}, "value": "v"}"#, "has lost key_hex"),
+            (r#"{"value": "v", "headers": {"h": {"see": "value_hex"}}}"#, "has lost value_hex"),
             (r#"{"value": "v", "timestamp": "2026-01-31T12:00:00Z", "timestamp_ms": 6}"#, "remove the one"),
             (r#"{"value": null, "value_encoding": {"format": "Avro"}}"#, "if a tombstone is meant"),
             (r#"{"value": "v", "payload": "w"}"#, "duplicate"),

@@ -43,7 +43,7 @@ pub fn topics(operator: &Operator) -> anyhow::Result<()> {
 
 pub fn replicas(operator: &Operator) -> anyhow::Result<()> {
     operator.types(&[
-        ("topic alter orders -r 2 --dry-run", 0, "could change to replication factor 2 in 3 partitions"),
+        ("topic alter orders -p 3 -r 2 --dry-run", 0, "could change to replication factor 2 in 3 partitions"),
         ("topic alter orders --replication-factor 2", 0, "is changing to replication factor 2 in 3 partitions"),
         ("reassign watch 'ord*'", 0, "done"),
     ])?;

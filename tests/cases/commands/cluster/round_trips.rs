@@ -99,6 +99,7 @@ fn check_commands(cluster: &Cluster, cli: &Cli, to_controller: &AtomicUsize) -> 
 
     ensure_eq!(run_json("topic describe t*")?[7], cli.json("topic describe t007")?);
     cli.says("topic describe t001 absent t002", 4, "absent")?;
+    cli.says("topic describe t001 absent t002", 4, "topic t002")?;
 
     let [mut of_batch, mut alone] = [run_json("group describe g*")?.remove(7), cli.json("group describe g007")?];
     for report in [&mut of_batch, &mut alone] {

@@ -23,6 +23,8 @@ fn records_keep_their_meaning() {
         let operator = Operator::new(source.bootstrap())?;
         an_export_names_the_branch_and_the_schema(source, &operator)?;
         slips_are_refused(&operator)?;
+        keys_are_encoded_and_searched_like_values(source, &operator)?;
+        a_rare_event_type_is_a_rival(source, &operator)?;
         any_number_of_schemas_is_decoded(source, &operator)?;
         spec().run_beside(source, |target| {
             a_copy_needs_the_same_schemas(target, &operator)?;
@@ -81,6 +83,47 @@ fn slips_are_refused(operator: &Operator) -> Result<()> {
     operator.ok(r#"echo '{"cents": 5}' | odradek produce payments-again --value-as text"#).map(drop)
 }
 
+fn keys_are_encoded_and_searched_like_values(cluster: &Cluster, operator: &Operator) -> Result<()> {
+    let registry = cluster.registry(1);
+    for topic in ["users", "users-again"] {
+        operator.create(topic, 1)?;
+        registry.register(&format!("{topic}-key"), r#""string""#)?;
+        registry.register(&format!("{topic}-value"), r#""string""#)?;
+    }
+    operator.ok(r"printf 'user%s:paid\n' 1 2 3 | odradek produce users -K : --encode")?;
+    let tombstone = "echo user1:NULL | odradek produce users -K : --null-value NULL";
+    operator.mentions(tombstone, 1, "the keys of users have a schema, and this one is text; add --encode")?;
+    let value = r#"echo '{"value": "paid"}' | odradek produce users --format json"#;
+    operator.mentions(value, 1, "the values of users have a schema")?;
+
+    operator.mentions("odradek consume users --key user1", 1, "could not read 3 encoded records; add --decode")?;
+    operator.mentions("odradek consume bills --where cents=1999 --count", 1, "add --decode")?;
+    operator.mentions("odradek topic copy bills none --where cents=1999", 1, "could not read 1 encoded record")?;
+    operator.mentions("odradek consume none -e", 4, "no topic none")?;
+
+    // Stray records keep their bytes.
+    operator.ok(&format!("{tombstone} --key-as text && {value} --value-as text"))?;
+    operator.ok("odradek consume users -e --decode -o json | odradek produce users-again --format json --encode")?;
+    same_values(operator, "users", "users-again")?;
+
+    // The last key is also a bill with the schema id 1.
+    operator.create("numbered", 1)?;
+    operator.ok(r"printf '%s:v\n' 5 90000000 25166082 | odradek produce numbered -K : --key-as int64")?;
+    operator.prints("odradek consume numbered -e --decode --print key", "5 90000000 25166082")?;
+    operator.mentions("odradek consume numbered --key 5", 1, "add --decode")?;
+    operator.mentions("echo 5:v | odradek produce numbered -K :", 1, "the keys of numbered are binary")
+}
+
+fn a_rare_event_type_is_a_rival(cluster: &Cluster, operator: &Operator) -> Result<()> {
+    for name in ["Sent", "Lost"] {
+        cluster.registry(1).register(&format!("parcels-{name}"), &record(name, ["a", "b"]).to_string())?;
+    }
+    operator.create("parcels", 1)?;
+    let produce = r#"echo '{"a": 1, "b": 2}' | odradek produce parcels"#;
+    operator.ok(&format!("{produce} --subject parcels-Sent"))?;
+    operator.mentions(&format!("{produce} --encode"), 1, "it fits both Sent and Lost")
+}
+
 fn any_number_of_schemas_is_decoded(cluster: &Cluster, operator: &Operator) -> Result<()> {
     let registry = cluster.registry(1);
     let mut lines = String::new();
@@ -98,11 +141,17 @@ fn a_copy_needs_the_same_schemas(target: &Cluster, operator: &Operator) -> Resul
     let there = format!("-b {}", target.bootstrap());
     let copy = format!("odradek topic copy bills bills --to-bootstrap {}", target.bootstrap());
     operator.mentions(&format!("{copy} --dry-run"), 1, "names schema 1, which the target cluster lacks")?;
+    let unknown = format!("{copy} --schema-registry ''");
+    operator.mentions(&unknown, 1, "names schema 1, which the source cluster lacks; name the registry")?;
+    operator.mentions(&format!("odradek consume {there} bills -e"), 4, "no topic bills")?;
+    let numbered = format!("odradek topic copy numbered numbered --to-bootstrap {}", target.bootstrap());
+    operator.mentions(&numbered, 0, "copied 3 records")?;
     let registry = target.registry(1);
     registry.register("other", &record("Bill", ["customer", "cents"]).to_string())?;
     operator.mentions(&copy, 1, "names schema 1, which is another schema in the target's registry")?;
 
     // An import finds the schema under its new id.
+    operator.ok(&format!("odradek topic create bills {there}"))?;
     let import =
         format!("odradek consume bills -e --decode -o json | odradek produce {there} bills --format json --encode");
     operator.mentions(&import, 1, "this registry has it neither under that id nor in bills-value")?;

@@ -123,13 +123,15 @@ fn compare_command(cluster: &Cluster, console: &Console, selection: &Selection<'
     };
     assert_eq!(sorted(consume("-e")?), selection.ids(), "{:?}", selection.flags);
 
-    // The newest records are taken from the ends of the partitions, one after another.
+    // Each of the newest timestamps among a partition's last 5 + 16 matches stands for its last record that is left.
     let mut left = selection.orders.clone();
+    let last_of = |partition| left.iter().rev().filter(move |order| order.partition == partition).take(21);
+    let mut places = Vec::from_iter((0..PARTITIONS).flat_map(last_of).map(|order| (order.timestamp, order.partition)));
+    places.sort_unstable();
     let mut newest = Vec::new();
-    while newest.len() < 5 {
-        let ends = (0..PARTITIONS).filter_map(|partition| left.iter().rposition(|order| order.partition == partition));
-        let Some(next) = ends.max_by_key(|at| (left[*at].timestamp, left[*at].partition)) else { break };
-        newest.insert(0, left.remove(next).id);
+    for (_, partition) in places.into_iter().rev().take(5) {
+        let last = left.iter().rposition(|order| order.partition == partition).expect("it has a place");
+        newest.insert(0, left.remove(last).id);
     }
     assert_eq!(consume("--tail 5")?, newest, "{:?}", selection.flags);
     Ok(())

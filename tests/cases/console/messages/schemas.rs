@@ -60,6 +60,9 @@ pub fn a_registry_decodes_and_encodes(cluster: &Cluster, plain: &Console) -> Res
         search(&console, "mixed", &[("from", "oldest"), ("q", "value->'$.to.city' = 'Ulm' and value->'$.id' = 21")])?;
     assert_eq!(keys(found.expect("2 records were not decoded")?), ["avro", "protobuf", "json", "pack"]);
     ensure!(found.rows().iter().all(|row| row[4].starts_with(JSON)), "{found}");
+    preview(&console, "mixed", &[("value", JSON), ("value_as", "schema")])?.expect("Give the subject")?;
+    let chosen = [("value", JSON), ("value_as", "schema"), ("subject", "mixed-value")];
+    console.confirm(&preview(&console, "mixed", &chosen)?, "")?;
     search(&console, "mixed", &[])?.expect("Schema 9 is unavailable")?.expect("cannot be read as Avro")?;
     let record = console.follow(&found, "Open")?;
     assert_eq!(console.follow(record.expect("schema 1")?, "Download decoded")?.body, JSON);
@@ -89,6 +92,17 @@ pub fn a_failing_registry_hides_nothing_silently(cluster: &Cluster) -> Result<()
         let printed = console.run(&format!("{consume} -b {} 2>&1 || echo failed", cluster.bootstrap()))?;
         ensure!(printed.contains("broken") && printed.contains("failed"), "{printed}");
     }
+
+    let proxy = registry.url().replace("/registry", "/proxy");
+    let consume = format!("odradek consume by-id --key u1 --schema-registry {proxy} -b {}", cluster.bootstrap());
+    let printed = console.run(&format!("{consume} 2>&1 || echo failed"))?;
+    ensure!(printed.contains("has no route") && printed.contains("failed"), "{printed}");
+
+    // One UUID in 512 begins like a schema id.
+    create(cluster, "by-uuid", 1)?;
+    let uuids = [[0x80; 5], [0, 0, 0, 0, 1], [0x81; 5]].map(|start| [&start[..], &[0xfe; 11]].concat());
+    write(cluster, "by-uuid", 0, &uuids.map(|key| TestRecord::new(key, "plain")))?;
+    assert_eq!(console.get(&url("/messages/export", &[("topic", "by-uuid"), ("as", "csv")]))?.status, 200);
 
     create(cluster, "unread", 1)?;
     write(cluster, "unread", 0, &[TestRecord::new("k", framed(1, &[AVRO]))])?;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use odradek_client::kafka::producer::ProducerRecord;
 use odradek_client::text::json;
 use odradek_client::text::quote;
-use odradek_schemas::{ContentEncoder, RecordPart};
+use odradek_schemas::{ContentEncoder, EncodeError, EncoderChoice, RecordPart};
 
 use self::encodings::TopicEncodings;
 use self::writing::RecordWrite;
@@ -53,7 +53,7 @@ impl Action for ProduceRecord {
 
     async fn form(v: &Visit) -> PageResult<Option<Page>> {
         let topic = v.required("topic")?;
-        let encodings = TopicEncodings::read(v, topic, None).await?;
+        let encodings = TopicEncodings::read(v, topic, EncoderChoice::default()).await?;
         let has_key_schema = v.console.schemas.can_encode(topic, RecordPart::Key).await;
         let has_value_schema = v.console.schemas.can_encode(topic, RecordPart::Value).await;
 
@@ -88,6 +88,9 @@ impl Action for ProduceRecord {
                 @if let Some(message) = encodings.message() {
                     (Field::text(v, "message", v.t("Protobuf message", "Protobuf 消息")).value(message))
                 }
+                @if encodings.has_event_types() {
+                    (Field::text(v, "subject", v.t("Subject", "Subject")).placeholder(v.t("automatic", "自动")))
+                }
                 label.field {
                     span { (v.t("Take the value from a file", "从文件读取值")) }
                     input type="file" data-into="value";
@@ -105,16 +108,23 @@ impl Action for ProduceRecord {
 
     async fn preview(v: &Visit) -> PageResult<Preview<RecordWrite>> {
         let topic = v.required("topic")?;
-        let message = Some(v.param("message").trim()).filter(|name| !name.is_empty());
-        let encodings = TopicEncodings::read(v, topic, message).await?;
+        let named = |field: &str| Some(v.param(field).trim()).filter(|name| !name.is_empty());
+        let chosen = EncoderChoice { subject: named("subject"), message: named("message"), id_of_file: None };
+        let encodings = TopicEncodings::read(v, topic, chosen).await?;
         let (key, key_schema) = content(v, &encodings, RecordPart::Key)?;
         let (value, value_schema) = content(v, &encodings, RecordPart::Value)?;
         let record = ProducerRecord { key, value, headers: headers(v)?, timestamp: None };
         let write = RecordWrite::plan(v, topic, "partition", None, record).await?;
 
         // The command refuses text for a topic with a schema unless it is told to store it.
-        let is_unexpected = value_schema.is_none() && !matches!(encodings.of(RecordPart::Value), Ok(None));
-        let mut produce = write.command(v, if is_unexpected { &["--value-as", "text"] } else { &[] });
+        let mut flags = Vec::new();
+        if key_schema.is_none() && write.record.key.is_some() && !matches!(encodings.of(RecordPart::Key), Ok(None)) {
+            flags.extend(["--key-as", "text"]);
+        }
+        if value_schema.is_none() && !matches!(encodings.of(RecordPart::Value), Ok(None)) {
+            flags.extend(["--value-as", "text"]);
+        }
+        let mut produce = write.command(v, &flags);
         match json::line_of(&write.record, COMMAND_BYTES_MAX) {
             Some(line) => produce = format!("printf '%s\\n' {} | {produce}", quote(&line)),
             None => produce += " < record.jsonl",
@@ -147,6 +157,15 @@ fn content(v: &Visit, encodings: &TopicEncodings, part: RecordPart) -> PageResul
     let invalid = |message: String| PageError::field(name, message);
     let encode = |encoder: &ContentEncoder| match encoder.encode(text.as_bytes()) {
         Ok(bytes) => Ok((Bytes::from(bytes), encoder.schema_id())),
+        Err(EncodeError::AmbiguousSchema { first, second }) if part == RecordPart::Value => {
+            let first = ui::plain(&first);
+            let second = ui::plain(&second);
+            Err(invalid(tr!(
+                v,
+                "The JSON fits both {first} and {second}. Give the subject of the one that is meant.",
+                "JSON 同时符合 {first} 和 {second}。请填写所需类型的 Subject。"
+            )))
+        }
         Err(reason) if matches!(encoder, ContentEncoder::Schema { .. }) => {
             Err(invalid(tr!(v, "The JSON does not fit the schema: {reason}.", "JSON 与 Schema 不符：{reason}。")))
         }
@@ -269,7 +288,7 @@ impl Action for SendAgain {
         let command = format!("{} | {}", stored.command(v), write.command(v, &["--new-timestamps"]));
         let origin = format!(", a copy of {}-{} at offset {}", links.topic, stored.partition, source.offset.0);
         let english = "Consumers that have read the original process its contents a second time.";
-        let encodings = TopicEncodings::read(v, target, None).await?;
+        let encodings = TopicEncodings::read(v, target, EncoderChoice::default()).await?;
         let preview = write.preview(v, &encodings, &origin, &links.topic_id).await.command(command);
         let preview = preview.back(links.page(stored.partition, source.offset.0));
         Ok(match usual {

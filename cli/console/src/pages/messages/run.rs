@@ -101,7 +101,7 @@ impl SearchRun {
         let mut matcher = RecordMatcher::new(request.filter.clone(), request.query.clone());
         matcher.key_decoder = schemas.decoder(&request.topic, RecordPart::Key, request.reading.key_format);
         matcher.value_decoder = schemas.decoder(&request.topic, RecordPart::Value, request.reading.value_format);
-        matcher.schemas = schemas.none_yet();
+        matcher.schemas = schemas.none_yet(&request.topic);
         if !follows {
             matcher.times = range.bounds.times.clone();
         }
@@ -352,7 +352,7 @@ async fn scan(
             // A blocking task is cancelled only when the runtime shuts down.
             Err(Err(_)) => std::future::pending().await,
         };
-        let ScanOutcome::NeedsSchema(id) = outcome else { return (search, outcome) };
-        schemas.add(id, &mut search.matcher.schemas).await;
+        let ScanOutcome::NeedsSchema(missing) = outcome else { return (search, outcome) };
+        schemas.add(missing, &mut search.matcher.schemas).await;
     }
 }

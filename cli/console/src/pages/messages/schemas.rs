@@ -52,5 +52,5 @@ pub async fn decode<'a>(
     format: ContentFormat,
 ) -> Option<Content<'a>> {
     let store = &v.console.schemas;
-    store.decode(&store.decoder(topic, part, format), record, &mut store.none_yet()).await
+    store.decode(&store.decoder(topic, part, format), record, &mut store.none_yet(topic)).await
 }

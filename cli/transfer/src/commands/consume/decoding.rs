@@ -6,6 +6,7 @@
 //! A key or value that cannot be decoded keeps its bytes, and is reported. An unreachable or unusable schema registry
 //! ends the command, because a group member would otherwise commit records that it could not show.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -15,7 +16,8 @@ use odradek_client::text::json::{RecordEncodings, StoredEncoding};
 use odradek_operations::Client;
 use odradek_records::Record;
 use odradek_schemas::{
-    ContentDecoder, ContentFormat, DecodeProblem, OtherSchemas, RecordPart, RegistrySchemas, SchemaStore, UnionStyle,
+    ContentDecoder, ContentFormat, DecodeProblem, EncoderChoice, OtherSchemas, RecordPart, RegistrySchemas,
+    SchemaStore, UnionStyle,
 };
 use odradek_terminal::output::{self, OutputFormat};
 
@@ -24,6 +26,8 @@ use crate::args::records::{DecodedFormat, DecodingArgs, FilterArgs};
 /// How often schema lookups are forgotten, so that an unavailable schema is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const NOTES_MAX: u64 = 5;
+/// The format that an export names for a key or value that has kept its bytes, in a topic whose others are encoded.
+pub const RAW_FORMAT: &str = "raw";
 
 pub struct RecordDecoder {
     topic: String,
@@ -32,6 +36,8 @@ pub struct RecordDecoder {
     value: ContentDecoder,
     schemas: RegistrySchemas,
     schemas_since: Instant,
+    /// The results of `is_encoded`.
+    encoded_parts: BTreeMap<RecordPart, bool>,
     /// True if a filter is active. Undecoded records are then reported even if they are not printed, because the filter
     /// may have missed them.
     is_filtered: bool,
@@ -64,7 +70,8 @@ impl RecordDecoder {
             topic: topic.to_owned(),
             key: decoder(RecordPart::Key, key_as),
             value: decoder(RecordPart::Value, args.value_as),
-            schemas: store.none_yet(),
+            schemas: store.none_yet(topic),
+            encoded_parts: BTreeMap::new(),
             schemas_since: Instant::now(),
             is_filtered: !filter.is_empty(),
             undecoded: 0,
@@ -102,8 +109,14 @@ impl RecordDecoder {
         let mut encodings = Vec::new();
         for fetched in found {
             for record in &mut fetched.records {
-                let (stored, problem) = self.replace_contents(record).await?;
+                let (mut stored, problem) = self.replace_contents(record).await?;
                 if is_export {
+                    for (part, encoding) in [(RecordPart::Key, &mut stored.key), (RecordPart::Value, &mut stored.value)]
+                    {
+                        if encoding.is_none() && part.of(record).is_some() && self.is_encoded(part).await {
+                            *encoding = Some(StoredEncoding { format: RAW_FORMAT.to_owned(), ..Default::default() });
+                        }
+                    }
                     encodings.push(stored);
                 }
                 // `retain` has reported the problems of filtered records.
@@ -126,11 +139,21 @@ impl RecordDecoder {
         Ok(record)
     }
 
+    /// Returns true if `produce --encode` may encode this part for the topic, unless a line says otherwise.
+    async fn is_encoded(&mut self, part: RecordPart) -> bool {
+        if let Some(known) = self.encoded_parts.get(&part) {
+            return *known;
+        }
+        let recent = Box::pin(self.store.recent_records(&self.topic)).await;
+        let encoder = Box::pin(self.store.encoder(&self.topic, part, EncoderChoice::default(), &recent)).await;
+        *self.encoded_parts.entry(part).or_insert(!matches!(encoder, Ok(None)))
+    }
+
     fn begin_round(&mut self, unions: UnionStyle) {
         self.key.unions = unions;
         self.value.unions = unions;
         if self.schemas_since.elapsed() >= RETRY_INTERVAL {
-            self.schemas = self.store.none_yet();
+            self.schemas = self.store.none_yet(&self.topic);
             self.schemas_since = Instant::now();
         }
     }

@@ -31,7 +31,7 @@ pub struct TopicReader {
     pub is_group_member: bool,
     pub decoder: Option<RecordDecoder>,
     selection: SelectionArgs,
-    filter: ConsumeFilter,
+    pub filter: ConsumeFilter,
     window: ReadWindow,
     /// The offset range of `window` in each selected partition, as far as it could be read.
     ranges: PartitionRanges,
@@ -271,7 +271,7 @@ impl TopicReader {
         if let Some(decoder) = &mut self.decoder {
             return decoder.retain(fetched, |record| self.filter.matches(record)).await;
         }
-        fetched.records.retain(|record| self.filter.matches(record));
+        fetched.records.retain(|record| self.filter.matches_stored(record));
         Ok(())
     }
 

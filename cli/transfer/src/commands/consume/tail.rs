@@ -1,9 +1,11 @@
 //! `--tail`: finds the newest records of several partitions without reading them from their start.
 //!
 //! A range of offsets does not tell how many records it yields: transaction markers, aborted transactions, compaction
-//! and filters leave gaps. The search therefore reads backwards, in rounds of growing ranges. Partitions are merged by
-//! timestamp, and each one keeps its offset order.
+//! and filters leave gaps. The search therefore reads backwards, in rounds of growing ranges. Each partition
+//! contributes its last matches, as many as it has among the newest timestamps. One wrong timestamp therefore shifts at
+//! most one place to another partition.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::ops::Range;
 
@@ -19,6 +21,8 @@ const STEP_GROWTH: usize = 4;
 /// that they may replace.
 const ROUND_MATCHES_MIN: usize = 4096;
 const ROUNDS_MIN: usize = 8;
+/// How many matches beyond the wanted ones may count for a partition, in case its last ones have old timestamps.
+const LATE_MATCHES_MAX: usize = 16;
 /// The number of records that are unpacked and printed at once.
 const PART_RECORDS: usize = 1024;
 
@@ -35,6 +39,8 @@ struct PartitionTail {
     unsearched: Range<i64>,
     /// The matches of earlier rounds, the newest first.
     kept: Vec<PackedRecord>,
+    /// The timestamps of those matches, in descending order.
+    times: Vec<Timestamp>,
     /// The matches of this round, the oldest first.
     round: VecDeque<PackedRecord>,
 }
@@ -51,7 +57,7 @@ impl TailSearch {
     pub fn next_round(&mut self) -> Option<PartitionRanges> {
         let mut ranges = PartitionRanges::new();
         for (partition, tail) in &mut self.partitions {
-            if !tail.unsearched.is_empty() && tail.kept.len() < self.wanted {
+            if !tail.unsearched.is_empty() {
                 let start = tail.unsearched.end.saturating_sub_unsigned(self.step as u64).max(tail.unsearched.start);
                 ranges.insert(*partition, start..tail.unsearched.end);
                 tail.unsearched.end = start;
@@ -63,7 +69,7 @@ impl TailSearch {
     /// Adds the matches of one fetch.
     pub fn add(&mut self, fetched: &FetchedRecords) {
         let Some(tail) = self.partitions.get_mut(&fetched.partition) else { return };
-        let room = self.wanted - tail.kept.len();
+        let room = self.wanted + LATE_MATCHES_MAX - tail.kept.len();
         tail.round.extend(fetched.records[fetched.records.len().saturating_sub(room)..].iter().map(PackedRecord::of));
         tail.round.drain(..tail.round.len().saturating_sub(room));
     }
@@ -75,26 +81,34 @@ impl TailSearch {
         if matches * STEP_GROWTH < self.round_matches_max {
             self.step = self.step.saturating_mul(STEP_GROWTH);
         }
-        self.partitions.values_mut().for_each(|tail| tail.kept.extend(tail.round.drain(..).rev()));
-
-        let mut shares = BTreeMap::<i32, usize>::new();
-        self.newest().for_each(|partition| *shares.entry(partition).or_default() += 1);
-        for (partition, tail) in &mut self.partitions {
-            // The older records of a partition cannot be among the newest once one of its matches is not.
-            let share = shares.get(partition).copied().unwrap_or(0);
-            if share < tail.kept.len() || share == self.wanted {
+        for tail in self.partitions.values_mut() {
+            tail.times.extend(tail.round.iter().rev().map(|record| record.timestamp));
+            tail.times.sort_by_key(|time| Reverse(*time));
+            tail.kept.extend(tail.round.drain(..).rev());
+            if tail.kept.len() == self.wanted + LATE_MATCHES_MAX {
                 tail.unsearched = 0..0;
             }
-            tail.kept.truncate(share);
         }
+        self.drop_surplus();
 
         let is_complete = self.partitions.values().all(|tail| tail.unsearched.is_empty());
-        if is_complete || shares.values().sum::<usize>() < self.wanted {
+        if is_complete {
             return None;
         }
-        let oldest = self.partitions.values().flat_map(|tail| &tail.kept).map(|record| record.timestamp).min();
+        let (oldest, _) = self.newest().nth(self.wanted.checked_sub(1)?)?;
         // Negative timestamps have special meanings in a lookup.
-        oldest.filter(|oldest| oldest.0 >= 0)
+        Some(oldest.max(Timestamp(0)))
+    }
+
+    /// Cuts each partition that has been searched completely to its share, which can only shrink from then on.
+    fn drop_surplus(&mut self) {
+        let mut shares = BTreeMap::<i32, usize>::new();
+        self.newest().for_each(|(_, partition)| *shares.entry(partition).or_default() += 1);
+        for (partition, tail) in self.partitions.iter_mut().filter(|(_, tail)| tail.unsearched.is_empty()) {
+            let share = shares.get(partition).copied().unwrap_or(0);
+            tail.kept.truncate(share);
+            tail.times.truncate(share);
+        }
     }
 
     /// Leaves out the offsets before `starts`, whose records are all older than the matches that were found.
@@ -104,21 +118,22 @@ impl TailSearch {
         }
     }
 
-    pub fn finish(self) -> TailRecords {
-        let order = self.newest().collect();
+    pub fn finish(mut self) -> TailRecords {
+        self.drop_surplus();
+        let order = self.newest().map(|(_, partition)| partition).collect();
         TailRecords { order, kept: self.partitions.into_iter().map(|(index, tail)| (index, tail.kept)).collect() }
     }
 
-    /// Iterates over the partitions of the newest `wanted` matches, newest first.
-    fn newest(&self) -> impl Iterator<Item = i32> {
+    /// Iterates over the newest `wanted` timestamps with their partitions, newest first.
+    fn newest(&self) -> impl Iterator<Item = (Timestamp, i32)> {
         let entry = |partition: i32, index: usize| {
-            self.partitions[&partition].kept.get(index).map(|record| (record.timestamp, partition, index))
+            self.partitions[&partition].times.get(index).map(|time| (*time, partition, index))
         };
         let mut heads: BinaryHeap<_> = self.partitions.keys().filter_map(|partition| entry(*partition, 0)).collect();
         let merged = std::iter::from_fn(move || {
-            let (_, partition, index) = heads.pop()?;
+            let (time, partition, index) = heads.pop()?;
             heads.extend(entry(partition, index + 1));
-            Some(partition)
+            Some((time, partition))
         });
         merged.take(self.wanted)
     }
@@ -233,6 +248,14 @@ mod tests {
     #[test]
     fn a_partition_keeps_its_order_whatever_its_timestamps_are() {
         assert_eq!(search(&[vec![9, 5, 7, 1]], 3, 1).0, [5, 7, 1]);
+    }
+
+    #[test]
+    fn one_wrong_timestamp_hides_no_partition() {
+        let logs = |last| [(100..120).collect(), (200..220).chain([last]).collect(), vec![210]];
+        assert_eq!(search(&logs(1), 3, 1).0, [218, 219, 1]);
+        assert_eq!(search(&logs(1), 1, 1).0, [1]);
+        assert_eq!(search(&[vec![1, 900, 2, 3], (100..120).collect()], 3, 1).0, [118, 119, 3]);
     }
 
     #[test]

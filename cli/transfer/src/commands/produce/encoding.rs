@@ -17,9 +17,10 @@ use odradek_schemas::{
 };
 use odradek_terminal::output::{self, quote};
 
-use super::plain_json::PlainJsonGuard;
+use super::plain_text::PlainTextGuard;
 use crate::args::records::{EncodedFormat, EncodingArgs};
 use crate::args::{ProduceArgs, ProduceFormat};
+use crate::commands::consume::decoding::RAW_FORMAT;
 
 /// Encodes the key and the value of each record. Without any flag, it leaves both unchanged.
 pub struct RecordEncoder<'a> {
@@ -31,8 +32,7 @@ pub struct RecordEncoder<'a> {
     exported: BTreeMap<(RecordPart, StoredEncoding), PartEncoder>,
     /// The error for a line that names no encoding, if the topic has no schema either.
     no_schema: Option<ClientError>,
-    /// `None` if the user has chosen a format for the values, or once the guard has passed.
-    guard: Option<PlainJsonGuard>,
+    guard: PlainTextGuard,
 }
 
 enum PartEncoder {
@@ -56,7 +56,6 @@ impl<'a> RecordEncoder<'a> {
         cluster: &TopicClient,
     ) -> Result<Self, ClientError> {
         let args = &command.encoding;
-        let is_unspecified = !args.follows_topic() && args.value_as.is_none();
         let plain = Self {
             command,
             store: None,
@@ -64,7 +63,7 @@ impl<'a> RecordEncoder<'a> {
             value: PartEncoder::Text,
             exported: BTreeMap::new(),
             no_schema: None,
-            guard: is_unspecified.then(|| PlainJsonGuard::new(client, cluster)),
+            guard: PlainTextGuard::new(client, cluster, command),
         };
         let Some(store) = store else { return Ok(plain) };
 
@@ -107,6 +106,9 @@ impl<'a> RecordEncoder<'a> {
         ];
         for (part, content, encoding) in parts {
             let Some(text) = content else { continue };
+            if encoding.is_none() && self.guard.applies_to(part, text, &record.headers) {
+                Box::pin(self.guard.check(part, text)).await?;
+            }
             let invalid = |reason: &str| format!("the {} cannot be encoded: {reason}", part.name());
             let (encoder, exported) = match encoding {
                 Some(encoding) if !self.has_fixed_format(part) => {
@@ -127,13 +129,6 @@ impl<'a> RecordEncoder<'a> {
                 record.headers.retain(|(name, _)| name != part.id_header());
             }
         }
-
-        if self.guard.is_some()
-            && PlainJsonGuard::applies_to(record)
-            && let Some(guard) = self.guard.take()
-        {
-            Box::pin(guard.check()).await?;
-        }
         Ok(())
     }
 
@@ -147,6 +142,9 @@ impl<'a> RecordEncoder<'a> {
     }
 
     async fn encoder_for(&self, part: RecordPart, encoding: &StoredEncoding) -> Result<PartEncoder, ClientError> {
+        if encoding.format == RAW_FORMAT {
+            return Ok(PartEncoder::Text);
+        }
         let args = &self.command.encoding;
         let store = match &self.store {
             Some(store) if args.follows_topic() || args.format_of(part).is_some() => store,

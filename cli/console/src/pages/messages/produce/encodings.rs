@@ -17,15 +17,14 @@ pub struct TopicEncodings {
 }
 
 impl TopicEncodings {
-    /// Detects the topic's encodings from its schemas and recent records. `message` selects the Protobuf message type
-    /// of the value.
-    pub async fn read(v: &Visit, topic: &str, message: Option<&str>) -> PageResult<Self> {
+    /// Detects the topic's encodings from its schemas and recent records. `choice` applies to the value.
+    pub async fn read(v: &Visit, topic: &str, choice: EncoderChoice<'_>) -> PageResult<Self> {
         let recent = open_topic(v, topic).await?.recent_records().await;
         let store = &v.console.schemas;
         let (key, value) = tokio::join!(
             biased;
             store.encoder(topic, RecordPart::Key, EncoderChoice::default(), &recent),
-            store.encoder(topic, RecordPart::Value, EncoderChoice { message, ..Default::default() }, &recent),
+            store.encoder(topic, RecordPart::Value, choice, &recent),
         );
         Ok(Self { topic: topic.to_owned(), key, value })
     }
@@ -46,6 +45,11 @@ impl TopicEncodings {
     /// Returns the Protobuf message type of the topic's values, if they use Protobuf.
     pub fn message(&self) -> Option<&str> {
         if let Ok(Some(ContentEncoder::Schema { schema, .. })) = &self.value { schema.message() } else { None }
+    }
+
+    /// Returns true if the topic's values have several event types, so that a value may have to name its subject.
+    pub fn has_event_types(&self) -> bool {
+        matches!(&self.value, Ok(Some(ContentEncoder::Schema { rivals, .. })) if !rivals.is_empty())
     }
 
     /// Renders the notices above the form that state the detected encodings.
