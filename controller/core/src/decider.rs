@@ -138,10 +138,11 @@ pub enum Event {
     LeadersLeaveFullDirectories {
         partitions: usize,
     },
-    /// Leadership was moved away from a broker whose port accepts no connections, and which cannot be fenced.
-    LeadersLeaveSilentPort {
+    /// A broker has left some ISRs instead of being fenced, because it is the last member of another.
+    BrokerLeavesIsrs {
         broker: BrokerId,
         partitions: usize,
+        reason: FenceReason,
     },
     /// Leaders whose replicas are marked as corrupt were replaced.
     LeadersLeaveCorruptReplicas {
@@ -226,11 +227,8 @@ impl fmt::Display for Event {
             Self::LeadersLeaveFullDirectories { partitions } => {
                 write!(f, "{partitions} partition(s) get a new leader because their leader's log directory is full")
             }
-            Self::LeadersLeaveSilentPort { broker, partitions } => {
-                write!(
-                    f,
-                    "{partitions} partition(s) get a new leader because a port of broker {broker} accepts no connections"
-                )
+            Self::BrokerLeavesIsrs { broker, partitions, reason } => {
+                write!(f, "broker {broker} leaves the ISR of {partitions} partition(s): {reason}")
             }
             Self::LeadersLeaveCorruptReplicas { partitions } => {
                 write!(f, "{partitions} partition(s) get a new leader because their leader's replica is corrupt")

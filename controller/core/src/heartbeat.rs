@@ -15,7 +15,7 @@ use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::{Instant, Now};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid, optional_assert};
 use odradek_metadata::proto::{self, record::Kind};
-use odradek_metadata::{BrokerRegistration, DirectoryId};
+use odradek_metadata::{BrokerRegistration, DirectoryId, PartitionRegistration};
 
 use crate::damage::DamageReport;
 use crate::decider::{Context, Decider, Decision, Draft, Event};
@@ -175,25 +175,12 @@ impl Decider {
     }
 
     /// Lets others lead the partitions of a broker whose port accepts no connections, if another broker still reports it.
-    ///
-    /// The broker is fenced unless that would take a partition offline. Its next heartbeat unfences it, because a
-    /// follower needs only outgoing connections.
     pub fn port_silent(&mut self, context: &mut Context<'_>, id: BrokerId, epoch: BrokerEpoch) -> Decision<()> {
         let mut draft = self.draft(context);
-        let led = draft.select_partitions_on(id, |partition| {
-            let can_take_over = |other: &BrokerId| *other != id && can_lead(&draft.image, partition, *other);
-            partition.leader == id && partition.isr.iter().any(can_take_over)
-        });
         if let Some(broker) = self.overlay.broker(id).filter(|broker| broker.epoch == epoch && !broker.fenced)
             && self.liveness.is_reported(id, context.now.instant)
-            && !led.is_empty()
         {
-            if draft.is_last_in_some_isr(id) {
-                draft.event(Event::LeadersLeaveSilentPort { broker: id, partitions: led.len() });
-                draft.apply_departure_to_all(led, IsrDeparture::Clean(id), &self.settings);
-            } else {
-                draft.fence(broker, FenceReason::PortSilent, &self.settings);
-            }
+            draft.replace_broker(broker, FenceReason::PortSilent, |partition| partition.leader == id, &self.settings);
         }
         self.decide(draft, ())
     }
@@ -242,6 +229,11 @@ impl Decider {
         let misses_most = self.liveness.misses_most_brokers(&self.overlay, now);
         let unfenced: Vec<_> = self.overlay.alive_brokers().cloned().collect();
         for broker in unfenced {
+            if self.liveness.is_cut_off(broker.id, now) && draft.has_room_for(1) {
+                draft.replace_broker(&broker, FenceReason::CutOff, |_| true, &self.settings);
+                continue;
+            }
+
             let reason = match self.liveness.verdict(broker.id, now) {
                 Verdict::Alive => match self.liveness.reporter_of(broker.id) {
                     Some(reporter) if !draft.is_last_in_some_isr(broker.id) => {
@@ -302,6 +294,31 @@ impl Draft {
     pub(crate) fn fence(&mut self, broker: &BrokerRegistration, reason: FenceReason, settings: &Settings) {
         self.mark_fenced(broker, reason);
         self.leave_isrs(broker.id, settings);
+    }
+
+    /// Takes a broker that sends heartbeats out of the ISRs of the partitions that it `stalls`, where another member can
+    /// lead. It is fenced until its next heartbeat, unless that would take a partition offline.
+    fn replace_broker(
+        &mut self,
+        broker: &BrokerRegistration,
+        reason: FenceReason,
+        stalls: impl Fn(&PartitionRegistration) -> bool,
+        settings: &Settings,
+    ) {
+        let id = broker.id;
+        let stalled = self.select_partitions_on(id, |partition| {
+            let can_take_over = |other: &BrokerId| *other != id && can_lead(&self.image, partition, *other);
+            stalls(partition) && partition.isr.contains(&id) && partition.isr.iter().any(can_take_over)
+        });
+        if stalled.is_empty() {
+            return;
+        }
+        if self.is_last_in_some_isr(id) {
+            self.event(Event::BrokerLeavesIsrs { broker: id, partitions: stalled.len(), reason });
+            self.apply_departure_to_all(stalled, IsrDeparture::Clean(id), settings);
+        } else {
+            self.fence(broker, reason, settings);
+        }
     }
 
     fn mark_fenced(&mut self, broker: &BrokerRegistration, reason: FenceReason) {

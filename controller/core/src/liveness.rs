@@ -56,6 +56,9 @@ const UNCALLED_MAX: Duration = Duration::from_secs(8);
 /// The time that this controller gets to probe the silent brokers and step down, before it fences most of the brokers.
 const PROBE_TIME: Duration = Duration::from_secs(1);
 
+/// How long a broker must report several healthy peers before the fault counts as its own.
+const CUT_OFF_TIME: Duration = Duration::from_secs(4);
+
 /// The id of one stream between a broker and this controller. Later streams have greater ids.
 pub type StreamId = u64;
 
@@ -75,6 +78,8 @@ pub enum FenceReason {
     },
     /// The broker sends heartbeats, but neither another broker nor this controller can reach its port.
     PortSilent,
+    /// The broker sends heartbeats, but cannot reach the other brokers, which do reach it and each other.
+    CutOff,
     Asked,
     Operator,
     ShutDown,
@@ -92,6 +97,7 @@ impl fmt::Display for FenceReason {
                 write!(f, "no heartbeat for {millis} ms, and its replication with broker {reporter} has stalled")
             }
             Self::PortSilent => write!(f, "its port accepts no connections, and its replication has stalled"),
+            Self::CutOff => write!(f, "its connections to the other brokers have stalled"),
             Self::Asked => write!(f, "the broker requested it"),
             Self::Operator => write!(f, "an operator requested it, and it stays fenced until `odradek broker unfence`"),
             Self::ShutDown => write!(f, "it has shut down"),
@@ -312,6 +318,19 @@ impl Liveness {
     pub(crate) fn is_reported(&self, id: BrokerId, now: Instant) -> bool {
         let reported_at = self.brokers.get(&id).and_then(|broker| broker.reported_at);
         reported_at.is_some_and(|at| now.saturating_since(at) <= REPORT_GAP_MAX)
+    }
+
+    /// Returns true if the broker keeps reporting several peers whose heartbeats arrive, and no other broker reports
+    /// either it or them. Its outgoing connections are then blocked.
+    pub(crate) fn is_cut_off(&self, id: BrokerId, now: Instant) -> bool {
+        let Some(broker) = self.brokers.get(&id) else { return false };
+        let lasting = broker.reports.current(now).filter(|(_, series)| *series >= CUT_OFF_TIME);
+        let peers = Vec::from_iter(lasting.map(|(peer, _)| peer));
+        let others = self.brokers.iter().filter(|(other, _)| **other != id);
+        let mut reported = others.flat_map(|(_, other)| other.reports.current(now));
+        peers.len() >= 2
+            && !peers.iter().any(|peer| self.is_overdue(*peer, now))
+            && !reported.any(|(peer, _)| peer == id || peers.contains(&peer))
     }
 
     /// Records that a stream has closed. Older streams are ignored, because after a reconnect the new stream may open

@@ -49,6 +49,12 @@ impl SilenceReports {
         let series = self.since.iter().map(|((id, _), since)| (*id, now.saturating_since(*since)));
         series.filter(|(_, duration)| *duration >= SERIES_DURATION_MIN).collect()
     }
+
+    /// Returns the peers that are still being reported, each with the duration of its series of reports.
+    pub(crate) fn current(&self, now: Instant) -> impl Iterator<Item = (BrokerId, Duration)> {
+        let series = (now.saturating_since(self.latest) <= REPORT_GAP_MAX).then_some(&self.since);
+        series.into_iter().flatten().map(move |((id, _), since)| (*id, now.saturating_since(*since)))
+    }
 }
 
 /// Tracks how late a broker's heartbeats arrive compared with the intervals that it announces.

@@ -78,10 +78,10 @@ pub fn log_decision(world: &World, events: &[Event]) {
             Event::LeadersLeaveFullDirectories { partitions } => {
                 tracing::warn!(event = "election.full_disk", partitions, "{event}")
             }
-            Event::LeadersLeaveSilentPort { partitions, .. } => tracing::warn!(
-                event = "election.silent_port",
+            Event::BrokerLeavesIsrs { partitions, .. } => tracing::warn!(
+                event = "isr.left_unreachable",
                 partitions,
-                remedy = "check the firewall in front of that broker's listeners",
+                remedy = "check that broker's firewall",
                 "{event}"
             ),
             Event::LeadersLeaveCorruptReplicas { partitions } => {

@@ -92,8 +92,7 @@ impl Gate {
 pub struct SocketFaults {
     /// While this is shut, nothing arrives at the node's ports. Its outgoing connections work.
     pub ports: Arc<Gate>,
-    /// While this is shut, nothing from brokers arrives at the node's ports.
-    pub ports_for_brokers: Arc<Gate>,
+    ports_by_peer: Mutex<BTreeMap<String, Arc<Gate>>>,
     /// While this is set, the node can neither open nor accept a connection.
     pub lacks_descriptors: AtomicBool,
     /// Host names that this node resolves to another machine.
@@ -101,6 +100,11 @@ pub struct SocketFaults {
 }
 
 impl SocketFaults {
+    /// While this gate is shut, nothing from the host `peer` arrives at the node's ports.
+    pub fn ports_for(&self, peer: &str) -> Arc<Gate> {
+        self.ports_by_peer.lock().entry(peer.to_owned()).or_default().clone()
+    }
+
     fn take_descriptor(&self) -> io::Result<()> {
         if self.lacks_descriptors.load(Ordering::Relaxed) {
             Err(io::Error::from_raw_os_error(libc::EMFILE))
@@ -217,8 +221,8 @@ impl Listener for SimListener {
             let ports = self.faults.ports.clone();
             let (stream, _) = self.gate.clone().pass(ports.clone().pass(self.listener.accept())).await?;
             let mut accepted = socket(stream, self.gate.clone())?;
-            if turmoil::reverse_lookup(accepted.peer.ip()).is_some_and(|host| host.starts_with("broker-")) {
-                let gate = self.faults.ports_for_brokers.clone();
+            if let Some(peer) = turmoil::reverse_lookup(accepted.peer.ip()) {
+                let gate = self.faults.ports_for(&peer);
                 accepted.reader = Box::new(GatedReader { reader: accepted.reader, gate });
             }
             Ok(Socket { reader: Box::new(GatedReader { reader: accepted.reader, gate: ports }), ..accepted })

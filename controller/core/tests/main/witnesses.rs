@@ -19,11 +19,11 @@ fn busy_cluster() -> (Cluster, [Broker; 3]) {
 }
 
 /// A heartbeat that states a pause of 200 ms.
-fn beat(cluster: &mut Cluster, broker: &Broker, reported: Option<&Broker>) {
+fn beat<'a>(cluster: &mut Cluster, broker: &Broker, reported: impl IntoIterator<Item = &'a Broker>) {
     let message = Heartbeat {
         metadata_offset: cluster.image.offset(),
         next_heartbeat: Some(2 * STEP),
-        silent_peers: reported.iter().map(|peer| (peer.id, peer.epoch)).collect(),
+        silent_peers: reported.into_iter().map(|peer| (peer.id, peer.epoch)).collect(),
         ..Heartbeat::default()
     };
     cluster.heartbeat(broker, message).expect("registered");
@@ -145,4 +145,25 @@ fn a_topic_with_one_replica_keeps_no_other_leadership_behind_a_silent_port() {
     assert_eq!(states, ["leader 2 isr [2,3]", "leader 1 isr [1]", "leader 2 isr [2,1,3]"]);
     cluster.run(|decider, context| decider.port_silent(context, one.id, one.epoch));
     assert!(cluster.records.is_empty(), "a lasting report changes nothing more");
+}
+
+#[test]
+fn a_broker_that_alone_reports_several_healthy_peers_leaves_the_isrs() {
+    // Whom the first and the second broker report.
+    for (of_one, of_two, expected) in [
+        (&[2, 3][..], &[][..], "leader 2 isr [2,3]"),
+        (&[2], &[], "leader 1 isr [1,2,3]"),
+        (&[2, 3], &[3], "leader 1 isr [1,2,3]"),
+        (&[2, 3], &[1], "leader 1 isr [1,2,3]"),
+    ] {
+        let (mut cluster, brokers) = busy_cluster();
+        for step in 0..55 {
+            assert!(step > 40 || cluster.state("t") == "leader 1 isr [1,2,3]", "changed after {step} steps");
+            cluster.now = cluster.now + STEP;
+            for (broker, reported) in brokers.iter().zip([of_one, of_two, &[]]) {
+                beat(&mut cluster, broker, brokers.iter().filter(|peer| reported.contains(&peer.id.0)));
+            }
+        }
+        assert_eq!(cluster.state("t"), expected, "{of_one:?} and {of_two:?}");
+    }
 }

@@ -25,7 +25,7 @@ const fn script(name: &'static str, about: &'static str, play: fn(&mut Cluster<'
 
 pub(super) const SCRIPTS: &[Script] = &[
     script("half-working-nodes", "one node at a time half works, or its name leads to another one", half_working_nodes),
-    script("firewalls", "a firewall drops only brokers, or covers a broker and the active controller", firewalls),
+    script("firewalls", "a firewall blocks some links, or covers a broker and the active controller", firewalls),
     script("failing-nodes", "one node at a time dies, freezes, is cut off or has a full disk", failing_nodes),
     script("any-single-fault", "the seed draws faults of one node or link, and their victims", any_single_fault),
 ];
@@ -80,11 +80,12 @@ fn half_working_nodes(cluster: &mut Cluster<'_>) {
 fn firewalls(cluster: &mut Cluster<'_>) {
     under_probes(cluster, |cluster| {
         let [active, ..] = roles(cluster);
-        cluster.note(format_args!("nothing from brokers arrives at the port of {active}"));
-        cluster.sockets(&active).ports_for_brokers.shut();
-        cluster.run_for(FAULT_TIME);
-        cluster.sockets(&active).ports_for_brokers.open();
-        await_recovery(cluster);
+        let brokers = cluster.node_names("broker-");
+        block(cluster, &brokers, &[active]);
+
+        let leader = first_leader(cluster);
+        let others = Vec::from_iter(brokers.into_iter().filter(|other| *other != leader));
+        block(cluster, &[leader], &others);
 
         // On a combined node, one firewall covers both.
         let leader = first_leader(cluster);
@@ -103,6 +104,19 @@ fn firewalls(cluster: &mut Cluster<'_>) {
         let leader = first_leader(cluster);
         apply(cluster, Fault::ClosedPort, &leader, FAULT_TIME);
     });
+}
+
+/// Drops what the `senders` send to the ports of the `receivers`, for a while.
+fn block(cluster: &mut Cluster<'_>, senders: &[String], receivers: &[String]) {
+    cluster.note(format_args!("nothing from {senders:?} arrives at the ports of {receivers:?}"));
+    let mut gates = Vec::new();
+    for receiver in receivers {
+        gates.extend(senders.iter().map(|sender| cluster.sockets(receiver).ports_for(sender)));
+    }
+    gates.iter().for_each(|gate| gate.shut());
+    cluster.run_for(FAULT_TIME);
+    gates.iter().for_each(|gate| gate.open());
+    await_recovery(cluster);
 }
 
 fn failing_nodes(cluster: &mut Cluster<'_>) {
