@@ -283,11 +283,12 @@ async fn a_replaced_coordinator_sends_no_final_error() {
         bench.publish(2);
         bench.cluster.until("the next coordinator is loaded", || bench.described(2).0 == "CompleteCommit").await;
         bench.add(2, producer, version).await;
-        // This coordinator sees the last transaction as complete, and the request as repeated or invalid.
-        let asked = bench.end(1, producer, version);
-        assert!(!asked.is_done(), "{version:?}");
         let log_end = || bench.cluster.manager(1).describe_partition(bench.state).expect("open").log_end;
         let before = log_end();
+        // This coordinator sees the last transaction as complete, and the request as repeated or, in the second protocol,
+        // as the commit of an empty transaction.
+        let asked = bench.end(1, producer, version);
+        assert!(!asked.is_done(), "{version:?}");
         let answer = tokio::spawn(asked.wait());
         bench.cluster.until("it finds out whether it leads", || log_end() > before).await;
         assert!(!answer.is_finished(), "{version:?}");
