@@ -14,6 +14,7 @@ use super::reconcile::{MemberStep, reconcile};
 use super::{ConsumerContext, ConsumerGroup, ConsumerMember, KnownMember, MemberChange};
 use crate::group::journal::{Cause, CauseKind, TOPICS_CHANGED};
 use crate::group::messages::GroupRefusal;
+use crate::group::migration::UNKNOWN_METADATA_HASH;
 use crate::group::records::{
     ConsumerRecord, CurrentAssignment, GroupEpoch, MemberInfo, MemberState, Partitions, TargetEpoch,
 };
@@ -124,9 +125,9 @@ impl MemberUpdate<'_> {
                     () => "topics have changed".to_owned(),
                 };
                 turn.note_of_group(&group.id, format!("epoch {epoch}: {why}"));
-                if !must_rise {
+                if !must_rise && group.epoch.metadata_hash != UNKNOWN_METADATA_HASH {
                     causes.push(Cause::of_group(CauseKind::Topics, TOPICS_CHANGED));
-                } else if !is_new {
+                } else if must_rise && !is_new {
                     let detail = if has_new_topics { "" } else { OTHER_ASSIGNOR };
                     causes.push(member.cause(CauseKind::Subscription, detail));
                 }

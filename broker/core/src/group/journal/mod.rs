@@ -108,6 +108,8 @@ pub(super) struct Journals {
     /// The members of a classic group that is being converted to a consumer group. Their new assignment records move no
     /// partitions.
     carried: BTreeSet<Arc<str>>,
+    /// That group's generation, at which the rebalance starts.
+    carried_generation: i32,
 }
 
 /// A group's epoch and rebalance status, as the journal needs them.
@@ -134,6 +136,7 @@ impl Journals {
             touched: BTreeSet::new(),
             gone: BTreeSet::new(),
             carried: BTreeSet::new(),
+            carried_generation: 0,
         }
     }
 
@@ -197,9 +200,10 @@ impl Journals {
 
     /// Notes the members of a classic group that is being converted to a consumer group, so that their partitions are
     /// not reported as moved.
-    pub fn carry<'a>(&mut self, members: impl Iterator<Item = &'a Arc<str>>) {
+    pub fn carry<'a>(&mut self, generation: i32, members: impl Iterator<Item = &'a Arc<str>>) {
         if !self.causes.is_empty() {
             self.carried = members.cloned().collect();
+            self.carried_generation = generation;
         }
     }
 
@@ -223,6 +227,8 @@ impl Journals {
     /// `epoch` is the current group epoch, and `is_new` is true if the record creates the group.
     pub fn before_change(&mut self, id: &Arc<str>, epoch: i32, is_new: bool) {
         self.touched.insert(id.clone());
+        // A converted group gets its epoch only from a later record.
+        let epoch = if self.carried.is_empty() { epoch } else { self.carried_generation };
         for cause in std::mem::take(&mut self.causes) {
             self.cause(id, is_new, epoch, cause);
         }

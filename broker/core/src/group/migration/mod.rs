@@ -22,7 +22,7 @@ use odradek_wire::{
 
 pub(super) use self::classic_members::{ClassicHeartbeat, ClassicJoin, heartbeat, join, named_member, sync};
 pub(super) use self::downgrade::{downgrade, may_downgrade};
-pub(super) use self::upgrade::{dismiss_members, upgrade};
+pub(super) use self::upgrade::{UNKNOWN_METADATA_HASH, dismiss_members, upgrade};
 use super::records::{MemberInfo, Partitions};
 use super::topics::GroupTopics;
 

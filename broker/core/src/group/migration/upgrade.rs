@@ -19,7 +19,7 @@ use crate::group::turn::{GroupPending, GroupTimer, GroupTurn};
 
 /// The hash that an upgraded group starts with. Its topics have another, so the heartbeat that causes the upgrade bumps
 /// the group epoch: the leader's last assignment may be incomplete or outdated (KAFKA-21582).
-const UNKNOWN_METADATA_HASH: i64 = -1;
+pub(in crate::group) const UNKNOWN_METADATA_HASH: i64 = -1;
 
 /// The standard cooperative assignor. If librdkafka leads the group, it copies the user data of each subscription into
 /// the assignment, but no client needs it there.

@@ -37,7 +37,7 @@ impl GroupShard {
     pub(super) fn replay_classic(&mut self, id: Arc<str>, metadata: Option<GroupMetadata>) {
         let Some(metadata) = metadata else {
             if let Some(group) = self.groups.remove(&id) {
-                self.journals.carry(group.members().map(|member| &member.id));
+                self.journals.carry(group.generation, group.members().map(|member| &member.id));
                 self.journals.on_gone(&id);
             }
             return;
