@@ -81,6 +81,13 @@ fn summary(v: &Visit, snapshot: &ClusterSnapshot, alarms: Option<String>) -> Pag
 /// Builds the overview's headline: whether the data is safe, then the kinds of problems, and then the alarms.
 fn headline(v: &Reader, snapshot: &ClusterSnapshot, alarms: Option<String>) -> String {
     let alarms = alarms.map(|clause| tr!(v, " {clause}.", "{clause}。")).unwrap_or_default();
+    if snapshot.outage().is_some_and(|outage| outage.is_refusal) {
+        return tr!(
+            v,
+            "The brokers refuse the console's login, so the state of the data is unknown.{alarms}",
+            "Broker 拒绝了控制台的登录，数据状态未知。{alarms}"
+        );
+    }
     if snapshot.outage().is_some() {
         return tr!(
             v,
