@@ -103,6 +103,7 @@ fn a_reader_waits_after_aborted_records(console: &Console, cluster: &Cluster) ->
     cluster.cli().says("group lag waiting", 0, "open transaction of payments")?;
     cluster.cli().says("group lag reading", 0, "no members")?;
     console.wait_for("/groups", "reading")?;
+    console.get("/transactions")?.expect("never committed an offset may wait there too")?;
     console.wait_for("/transactions/transaction?id=payments", "2 groups").map(drop)
 }
 

@@ -177,7 +177,7 @@ impl MessageLanguage {
 
     pub fn condition_with(self, kind: RuleKind, limit: &str) -> String {
         let (english, chinese) = match kind {
-            RuleKind::Unreachable => ("no broker responds".into(), "没有 Broker 响应".into()),
+            RuleKind::Unreachable => ("the console cannot read the cluster".into(), "控制台无法读取集群".into()),
             RuleKind::BrokerDown => ("a broker is down".into(), "Broker 宕机".into()),
             RuleKind::Quorum => ("there is no active controller".into(), "没有活动控制器在管理 Broker".into()),
             RuleKind::ControllerDown => ("a controller does not respond".into(), "控制器无响应".into()),

@@ -63,9 +63,9 @@ fn headline(v: &Reader, snapshot: &ClusterSnapshot) -> Html {
     let offline = count(|topic| topic.offline > 0);
     let topics = |count: usize, english| v.counted(count, english, "个主题");
     let text = match (offline, count(|topic| topic.troubled() > 0)) {
-        _ if snapshot.taken_ms == 0 || snapshot.outage().is_some() => {
-            v.t("The state of the topics is unknown: no broker responds", "没有 Broker 响应，主题状态未知").to_owned()
-        }
+        _ if snapshot.taken_ms == 0 || snapshot.outage().is_some() => v
+            .t("The state of the topics is unknown: the cluster cannot be read", "无法读取集群，主题状态未知")
+            .to_owned(),
         (0, 0) if all == 0 => v.t("There are no topics yet", "还没有主题").to_owned(),
         (0, 0) if count(|topic| topic.unconfirmed > 0) > 0 => {
             topics(all, "topic") + v.t("; whether their replicas are in sync is unknown", "，副本是否同步未知")
