@@ -405,7 +405,11 @@ fn of_gaps(v: &Visit, gaps: &[&ReadingGap]) -> Option<Html> {
     let since = v.time(first.since_ms);
     let detail = ui::message(&first.message);
     if first.part == ClusterPart::Metadata {
-        let headline = say!(v, { "No broker has responded since " (since) }, { "自 " (since) " 起没有 Broker 响应" });
+        let headline = if first.is_refusal {
+            say!(v, { "The login has been refused since " (since) }, { "自 " (since) " 起登录被拒绝" })
+        } else {
+            say!(v, { "No broker has responded since " (since) }, { "自 " (since) " 起没有 Broker 响应" })
+        };
         let detail = html! { (detail) " " (v.t("The console keeps trying.", "控制台会持续重试。")) };
         return Some(ui::concern(Tone::Bad, v.t("cluster", "集群"), headline, detail, ""));
     }
