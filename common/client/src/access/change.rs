@@ -271,7 +271,9 @@ impl AclChange {
 
     fn is_lost(&self, caller: Caller<'_>, operation: Operation, resource: Resource<'_>) -> bool {
         let allows = |index| deciding_verdict(&self.policy, index, caller, operation, resource).2.is_allowed();
-        allows(&self.before) && !allows(&self.after)
+        // A client that skips the lookups needs no DESCRIBE, so the permission counts also where that is denied.
+        let permits = |index| allows(index) || self.policy.decide(index, caller, operation, resource).is_allowed();
+        allows(&self.before) && !allows(&self.after) || permits(&self.before) && !permits(&self.after)
     }
 }
 
