@@ -100,7 +100,10 @@ fn cli(cluster: &Cluster) -> Cli {
 
 /// Runs a command that makes a change, and returns the change's number.
 fn change(cluster: &Cluster, line: &str) -> anyhow::Result<i64> {
-    cli(cluster).json(&format!("{line} --execute"))?["change_offset"].as_i64().context("the change is recorded")
+    // A reset right after a commit from outside the group also prints a warning.
+    let output = cli(cluster).run(&format!("{line} --execute --output json"))?;
+    output.expect(0, "")?;
+    serde_json::from_str::<serde_json::Value>(&output.out)?["change_offset"].as_i64().context("the change is recorded")
 }
 
 fn newest(cluster: &Cluster) -> anyhow::Result<i64> {
