@@ -137,7 +137,9 @@ impl ShareTask<'_> {
             return Ok(());
         };
         let start = ShareStart { offset, finished };
-        self.ask_coordinator(|| states.initialize(key, summary.state_epoch, start.clone())).await
+        // The stored epoch would make this a retry of the last reset. A reset that comes first keeps its effect.
+        let state_epoch = summary.state_epoch.saturating_add(1);
+        self.ask_coordinator(|| states.initialize(key, state_epoch, start.clone())).await
     }
 
     /// Determines the initial start offset from `share.auto.offset.reset`.
