@@ -82,7 +82,8 @@ fn an_active_controller_that_nobody_reaches_steps_down_and_fences_nobody() {
         wait_for("it steps down", LIMIT, || Ok(former.log_text().contains("controller.unreachable").then_some(())))?;
         client.produce("t", 0, &values("meanwhile", 1, 10))?;
         client.create_topic(&NewTopic::new("after", 1, 2))?;
-        ensure!(cluster.active_controller()?.id != former.id, "another controller is active");
+        // The former leader cannot hear its successor, and names itself until its lease has ended.
+        wait_for("another one is active", LIMIT, || Ok((cluster.active_controller()?.id != former.id).then_some(())))?;
         ensure_eq!(cluster.controllers_logged("broker.fenced"), 0);
         Ok(())
     });
