@@ -201,10 +201,10 @@ pub async fn commit_without_member(client: &Client, group: &str) -> Option<i64> 
         let is_whole = reset.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() >= committed.len();
         (is_whole || at_ms - reset_ms <= PARTIAL_RESET_DELAY_MS_MAX)
             && reset.topics.iter().all(|topic| {
-                topic
-                    .partitions
-                    .iter()
-                    .all(|one| committed.get(&(&topic.topic, one.partition)).copied() == one.new_offset)
+                // An offset that has gone with its topic is no sign of a commit.
+                topic.partitions.iter().all(|one| {
+                    committed.get(&(&topic.topic, one.partition)).is_none_or(|now| Some(*now) == one.new_offset)
+                })
             })
     });
     (!is_as_reset).then_some(at_ms)
