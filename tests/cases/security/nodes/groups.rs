@@ -259,7 +259,7 @@ fn commands(cluster: &Cluster, admin: &Cli) -> anyhow::Result<()> {
         (format!("acl check Group:payments {check}"), 0, "to Group:payments"),
         (format!("acl check bob --member-of payments --member-of Group:contractors {check}"), 1, "DENY ALL"),
         (format!("acl deny Group:* {check}"), 2, "no wildcard"),
-        ("quota set --user Group:payments producer_byte_rate=1000 --dry-run".to_owned(), 0, "not to groups"),
+        ("quota set --user Group:payments producer_byte_rate=1000 --dry-run".to_owned(), 2, "not to groups"),
     ] {
         admin.says(&line, code, words)?;
     }
