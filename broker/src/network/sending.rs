@@ -208,7 +208,7 @@ async fn send_range(
 }
 
 /// Sends a piece of a file, and returns the position up to which it was sent. Stops early after a long wait for the
-/// client, because the pages may have been evicted meanwhile.
+/// client, and after any wait for the piece's first byte, because the pages may have been evicted meanwhile.
 async fn send_piece(
     world: &World,
     writer: &mut dyn SocketWriter,
@@ -231,7 +231,10 @@ async fn send_piece(
             }
             let sent = Pin::new(&mut *writer).poll_send_file(cx, file, offset, (end - offset) as usize);
             if sent.is_pending() {
-                deadline.get_or_insert_with(|| world.instant() + VERDICT_LASTS);
+                // The write's timeout polls it periodically, and each poll during a pause starts a new piece. With a
+                // time allowance, such a piece would be sent unchecked to a client that resumes just after the poll.
+                let allowance = if offset == piece.start { Duration::ZERO } else { VERDICT_LASTS };
+                deadline.get_or_insert_with(|| world.instant() + allowance);
             }
             sent.map_ok(Some)
         });

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use odradek_tests::cli::{CliOutput, odradek};
 use rdkafka::producer::Producer;
@@ -242,6 +243,8 @@ fn a_reader_has_an_unreadable_index_rebuilt() {
 fn a_consumer_that_pauses_within_a_response_gets_no_record_that_has_changed_meanwhile() {
     /// Far more than the buffers of a socket hold.
     const RESPONSE_BYTES: i32 = 24 << 20;
+    /// Longer than the broker trusts written bytes. It ends just after the timeout of the waiting write has polled it.
+    const PAUSE: Duration = Duration::from_millis(4_140);
     on_first_broker(1, |cluster, disk| {
         let mut client = cluster.client();
         client.create_topic(&NewTopic::assigned("orders", &[&[1]]))?;
@@ -251,11 +254,12 @@ fn a_consumer_that_pauses_within_a_response_gets_no_record_that_has_changed_mean
         fetch.i32(-1).i32(0).i32(1).i32(RESPONSE_BYTES).i8(0).i32(1).string("orders").i32(1);
         fetch.i32(0).i64(0).i32(RESPONSE_BYTES);
         connection.send(fetch)?;
-        std::thread::sleep(Duration::from_secs(4));
+        let paused = Instant::now();
 
         // The socket's buffer keeps the pages that it has. One of these bytes follows them within the piece that is being sent.
         let segment = active_segment(cluster, 1, "orders")?;
         (1..240).try_for_each(|batch| disk.flip(&segment, batch * 100_000 + 50_000))?;
+        std::thread::sleep(PAUSE.saturating_sub(paused.elapsed()));
         evict(&segment)?;
         let received = connection.read_to_close(LIMIT)?;
         // The records follow the size, the correlation id, and 50 bytes of the response.
