@@ -8,12 +8,17 @@ use std::thread;
 
 use odradek_wire::ApiKey;
 
+use crate::wire::Writer;
+
 /// What the proxy does with a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RequestFate {
     Forward,
     /// The request and the rest of its connection get stuck, so the client times out.
     Hold,
+    /// Like `Hold`, but the client's connection breaks, so it retries at once. On release, the broker first answers another delayed
+    /// request, and does not see the connection close.
+    HoldAndBreak,
     /// The held request reaches the broker and is answered before this one is forwarded.
     ReleaseHeld,
     /// The broker executes the request, and the connection breaks before the response.
@@ -24,9 +29,32 @@ type FateChooser = Box<dyn FnMut(ApiKey, &[u8]) -> RequestFate + Send>;
 
 struct ProxyState {
     choose: FateChooser,
-    /// The held frame, and its connection to the broker.
-    held: Option<(Vec<u8>, TcpStream, thread::JoinHandle<()>)>,
+    held: Option<HeldRequest>,
     fates: Vec<RequestFate>,
+}
+
+struct HeldRequest {
+    frame: Vec<u8>,
+    fate: RequestFate,
+    upstream: TcpStream,
+    /// Ends when the broker closes the connection, or when a response cannot be passed on.
+    responses: thread::JoinHandle<()>,
+}
+
+impl HeldRequest {
+    /// Returns when the broker has answered the request.
+    fn release(mut self) -> io::Result<()> {
+        if self.fate == RequestFate::Hold {
+            self.upstream.write_all(&self.frame)?;
+            self.upstream.shutdown(Shutdown::Write)?;
+            self.responses.join().expect("no thread panics");
+            return Ok(());
+        }
+        self.upstream.write_all(&Writer::request(ApiKey::ApiVersions.code(), 0, 0).frame())?;
+        self.responses.join().expect("no thread panics");
+        self.upstream.write_all(&self.frame)?;
+        read_frame(&mut self.upstream).map(drop)
+    }
 }
 
 /// Stops accepting connections when it is dropped.
@@ -94,17 +122,14 @@ fn serve(mut client: TcpStream, mut upstream: TcpStream, state: &Mutex<ProxyStat
         }
         match fate {
             RequestFate::Forward => {}
-            RequestFate::Hold => {
-                state.held = Some((frame, upstream, responses));
+            RequestFate::Hold | RequestFate::HoldAndBreak => {
+                if fate == RequestFate::HoldAndBreak {
+                    client.shutdown(Shutdown::Both)?;
+                }
+                state.held = Some(HeldRequest { frame, fate, upstream, responses });
                 return Ok(());
             }
-            RequestFate::ReleaseHeld => {
-                if let Some((late, mut connection, responses)) = state.held.take() {
-                    connection.write_all(&late)?;
-                    connection.shutdown(Shutdown::Write)?;
-                    responses.join().expect("no thread panics");
-                }
-            }
+            RequestFate::ReleaseHeld => state.held.take().map_or(Ok(()), HeldRequest::release)?,
             RequestFate::LoseResponse => client.shutdown(Shutdown::Both)?,
         }
         drop(state);
@@ -113,7 +138,7 @@ fn serve(mut client: TcpStream, mut upstream: TcpStream, state: &Mutex<ProxyStat
     upstream.shutdown(Shutdown::Write)
 }
 
-/// Reads a request with its length.
+/// Reads a request or a response with its length.
 fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut length = [0; 4];
     stream.read_exact(&mut length)?;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use odradek_broker_core::coordinator::{RequestSource, Silence};
+use odradek_broker_core::coordinator::{ConnectionOpening, RequestSource};
 use odradek_broker_core::peer_silence::PeerId;
 use odradek_common::security::Identity;
 use odradek_common::time::Instant;
@@ -60,7 +60,10 @@ pub struct Client {
     pub(super) fetch_session: HeldSession,
     /// When the connection became ready for requests.
     connected_at: Instant,
-    silence: Silence,
+    first_correlation_id: Option<i32>,
+    /// See the fields of the same names in [`RequestSource`].
+    silent_since: Instant,
+    in_use_at: Instant,
     /// Created by the first request that a coordinator may refuse as late.
     pub(crate) close_watch: Option<Arc<CloseWatch>>,
     /// When the connection's last request started.
@@ -95,7 +98,9 @@ impl Client {
             link: None,
             fetch_session: HeldSession::default(),
             connected_at: Instant::default(),
-            silence: Silence::default(),
+            first_correlation_id: None,
+            silent_since: Instant::default(),
+            in_use_at: Instant::default(),
             close_watch: None,
             request_began: Instant::default(),
             next_request_by: None,
@@ -108,21 +113,32 @@ impl Client {
     /// Records when the connection became ready. Call it after the handshakes and before the first request.
     pub fn on_connected(&mut self, now: Instant) {
         self.connected_at = now;
-        self.silence = Silence::since(now);
+        self.silent_since = now;
+        self.in_use_at = now;
+    }
+
+    pub(super) fn on_request(&mut self, correlation_id: i32) {
+        self.first_correlation_id.get_or_insert(correlation_id);
     }
 
     /// Records that all the requests that the connection has received are answered.
     pub(crate) fn on_answered(&mut self, now: Instant) {
-        if self.close_watch.as_ref().is_some_and(|watch| watch.take_proof_of_life()) {
-            self.silence = Silence::since(now);
-        } else {
-            self.silence.on_answered(self.request_began, now);
-        }
+        self.silent_since = now;
     }
 
-    /// Describes the connection to a coordinator, so that it can recognise a late request.
-    pub(super) fn connection(&mut self) -> ClientConnection {
-        let source = RequestSource::new(self.connected_at, self.silence, &self.context.client_id);
+    /// Records a transactional request, and describes its connection so that a coordinator can recognise a late one.
+    pub(super) fn on_transactional_request(&mut self, correlation_id: i32) -> ClientConnection {
+        let source = RequestSource {
+            opening: ConnectionOpening {
+                at: self.connected_at,
+                correlation_id: self.first_correlation_id.unwrap_or(correlation_id),
+            },
+            correlation_id,
+            silent_since: self.silent_since,
+            in_use_at: std::mem::replace(&mut self.in_use_at, self.request_began),
+            repeats_end_txn: self.context.software_name.is_some(),
+            client_id_hash: RequestSource::hash_client_id(&self.context.client_id),
+        };
         ClientConnection { source, close: self.close_watch.get_or_insert_default().clone() }
     }
 

@@ -41,6 +41,7 @@ impl Api {
             Ok(frame) => frame,
             Err(error) => return refuse(client, &error),
         };
+        client.on_request(frame.correlation_id);
         let key = frame.api_key;
         let version = frame.api_version;
         let envelope = Envelope { api_key: key, version, correlation_id: frame.correlation_id };
@@ -118,8 +119,9 @@ impl Call<'_> {
         handler: impl FnOnce(&Arc<Api>, ClientRequest<R>, ClientConnection) -> HandlerOutcome<GuardedResponse<R::Response>>,
     ) -> HandlerOutcome<RequestOutcome> {
         let context = self.context.clone();
+        let connection = client.on_transactional_request(self.envelope.correlation_id);
         let encode = move |envelope, response| late_requests::encode(&context, envelope, response);
-        self.run_with(client, |api, client, request| handler(api, request, client.connection()), encode)
+        self.run_with(client, |api, _, request| handler(api, request, connection), encode)
     }
 
     /// Like `run`, for a handler that needs the connection's state or a custom response encoder.

@@ -55,7 +55,7 @@ pub(super) fn encode<M: Message>(
         let RequestContext { peer, client_id, .. } = context;
         tracing::info!(
             event = "request.late", recurring = %envelope.api_key, %peer, %client_id,
-            "{} was refused and its connection closed, because the client has closed or replaced that connection",
+            "{} was refused and its connection closed, because the client may have repeated it on another one",
             envelope.api_key
         );
     }

@@ -38,27 +38,27 @@ fn behind_proxy(body: impl FnOnce(&Cluster, &HoldingProxy) -> anyhow::Result<()>
 }
 
 /// KAFKA-17754. `run` ends a transaction with a debit, and then one with a debit and a credit in the opposite way. The first EndTxn
-/// times out, and reaches the broker between the second debit and its credit.
+/// times out or breaks its connection, and reaches the broker between the second debit and its credit.
 fn check_late_end_txn(run: impl Fn(&Cluster, &str, bool) -> anyhow::Result<()>) {
     behind_proxy(|cluster, proxy| {
-        for (name, commits_first, debits, credits) in
-            [("late-commit", true, &["first"][..], &[][..]), ("late-abort", false, &["second"], &["second"])]
-        {
+        for (name, fate, commits_first, debits, credits) in [
+            ("late-commit", RequestFate::Hold, true, &["first"][..], &[][..]),
+            ("late-abort", RequestFate::Hold, false, &["second"], &["second"]),
+            ("hidden-close", RequestFate::HoldAndBreak, true, &["first"], &[]),
+        ] {
             let expected = [(format!("{name}-debits"), debits), (format!("{name}-credits"), credits)];
             for (topic, _) in &expected {
                 cluster.client().create_topic(&NewTopic::new(topic, 1, 1))?;
             }
             let mut script =
-                [(ApiKey::EndTxn, RequestFate::Hold), (ApiKey::AddPartitionsToTxn, RequestFate::ReleaseHeld)]
-                    .into_iter()
-                    .peekable();
+                [(ApiKey::EndTxn, fate), (ApiKey::AddPartitionsToTxn, RequestFate::ReleaseHeld)].into_iter().peekable();
             proxy.decide_by(move |api, frame| {
                 let is_due = api == ApiKey::EndTxn || frame.windows(7).any(|bytes| bytes == b"credits");
                 script.next_if(|(next, _)| *next == api && is_due).map_or(RequestFate::Forward, |(_, fate)| fate)
             });
 
             run(cluster, name, commits_first)?;
-            ensure_eq!(proxy.fates(), [RequestFate::Hold, RequestFate::ReleaseHeld]);
+            ensure_eq!(proxy.fates(), [fate, RequestFate::ReleaseHeld]);
             wait_for("the last markers", LIMIT, || {
                 let described = cluster.broker_cli().json(&format!("txn describe {name}"))?;
                 Ok(described["state"].as_str().filter(|state| state.starts_with("Complete")).map(drop))
@@ -314,7 +314,8 @@ fn transactions_of_all_clients_are_undisturbed_by_a_rolling_restart_and_by_retur
             cluster.cli().ok("elect preferred --all")?;
             wait_for_progress(&mut producers)?;
         }
-        ensure_eq!(refusals(cluster), Vec::<String>::new());
+        // A client repeats an EndTxn that is the first request on its connection since the return.
+        ensure_eq!(refusals(cluster).iter().find(|line| !line.contains("EndTxn was refused")), None::<&String>);
 
         fs::write(&end_file, "")?;
         producers.iter_mut().try_for_each(|producer| producer.check(cluster))

@@ -158,6 +158,21 @@ fn connect(cluster: &Cluster, broker: i32) -> anyhow::Result<Connection> {
     Ok(connection)
 }
 
+/// Connects as Java and librdkafka do: it names its software, and its correlation IDs continue after `last_id`.
+fn reconnect(cluster: &Cluster, broker: i32, last_id: i32) -> anyhow::Result<Connection> {
+    let mut connection = Connection::open(&cluster.broker(broker).address)?;
+    for _ in 0..last_id {
+        connection.request(ApiKey::ApiVersions.code(), 0);
+    }
+    let mut request = connection.request(ApiKey::ApiVersions.code(), 3);
+    // The header's tags, the compact strings "a" and "1", and the body's tags.
+    for byte in *b"\x00\x02a\x021\x00" {
+        request.i8(byte.cast_signed());
+    }
+    ensure_eq!(Reader(&connection.call(request)?).i16()?, 0);
+    Ok(connection)
+}
+
 fn await_state(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
     wait_for(expected, LIMIT, || {
         ensure_eq!(&cluster.broker_cli().json(&format!("txn describe {ID}"))?["state"], expected);
@@ -221,6 +236,27 @@ fn a_late_end_txn_is_refused_on_an_open_connection_that_was_replaced_after_a_tim
 
         ensure_eq!(application.send(&mut abandoned, End { commits: true })?, ErrorCode::NotCoordinator);
         await_state(cluster, "Ongoing")
+    });
+}
+
+#[test]
+fn a_late_end_txn_with_an_earlier_correlation_id_is_refused_without_a_timeout_or_a_close() {
+    one_broker().run(|cluster| {
+        let mut application = Application::start(cluster, || Ok(1))?;
+        for (follows_metadata, last_id) in [(false, 0), (true, 2_000)] {
+            let mut abandoned = reconnect(cluster, 1, last_id)?;
+            application.succeed(&mut abandoned, AddPartitions)?;
+            let mut current = reconnect(cluster, 1, last_id + 1_000)?;
+            application.succeed(&mut current, End { commits: true })?;
+            application.succeed(&mut current, AddPartitions)?;
+
+            if follows_metadata {
+                abandoned.metadata(Some(&[TOPIC]), false)?;
+            }
+            ensure_eq!(application.send(&mut abandoned, End { commits: true })?, ErrorCode::NotCoordinator);
+            application.succeed(&mut current, End { commits: false })?;
+        }
+        await_state(cluster, "CompleteAbort")
     });
 }
 
@@ -310,6 +346,8 @@ fn a_coordinator_that_returns_refuses_what_its_successor_has_already_executed_bu
             })
         };
         let mut abandoned = connect(cluster, first)?;
+        let mut never_closed = reconnect(cluster, first, 0)?;
+        let mut resumed = reconnect(cluster, first, 0)?;
         let mut idle = connect(cluster, first)?;
         let mut at_second = connect(cluster, second)?;
         application.succeed(&mut abandoned, AddPartitions)?;
@@ -321,7 +359,13 @@ fn a_coordinator_that_returns_refuses_what_its_successor_has_already_executed_bu
 
         move_to(first)?;
         application.be_refused(abandoned, End { commits: false })?;
+        never_closed.metadata(Some(&[TOPIC]), false)?;
+        ensure_eq!(application.send_when_ready(&mut never_closed, End { commits: false })?, ErrorCode::NotCoordinator);
+
+        // A client that may not repeat its EndTxn is served, and so is one that has shown that it uses its connection.
         application.succeed(&mut idle, End { commits: true })?;
+        application.succeed(&mut resumed, AddPartitions)?;
+        application.succeed(&mut resumed, End { commits: true })?;
         await_state(cluster, "CompleteCommit")
     });
 }

@@ -25,7 +25,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::coordinator::memory_log::MemoryLog;
-use odradek_broker_core::coordinator::{LATE_REQUEST, RequestSource, Runtime, RuntimeConfig, Silence, Ticket};
+use odradek_broker_core::coordinator::{
+    ConnectionOpening, LATE_REQUEST, RequestSource, Runtime, RuntimeConfig, Ticket,
+};
 use odradek_broker_core::transaction::{
     NamedPartition, Producer, Transaction, TransactionConfig, TransactionEffect, TransactionQuery, TransactionRequest,
     TransactionResponse, TransactionShard, TransactionState as Stage, TransactionVersion, TwoPhase,
@@ -57,6 +59,12 @@ enum ConnectionFate {
     Closed,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+struct ConnectionTimes {
+    opened_at: Instant,
+    in_use_at: Instant,
+}
+
 /// All happens at one time, but for the end of what takes too long.
 const NOW: Now = Now { instant: Instant(1_000_000_000), wall: Timestamp(1_000_000) };
 const LATE: Now = Now {
@@ -78,6 +86,8 @@ struct TransactionScope {
     late_requests: u8,
     /// Whether the coordinator is told the connection of each request. Kafka's is not.
     checks_connections: bool,
+    /// Whether the close never follows a late EndTxn. The clients then number and repeat their requests as Java does.
+    hides_close: bool,
     /// Markers that come once more, at any time.
     late_markers: u8,
     /// Whether markers say what they are of.
@@ -124,8 +134,7 @@ enum Phase {
 
 #[derive(Clone, Debug)]
 struct Client {
-    /// When its connection to the coordinator was opened.
-    connected_at: Instant,
+    connection: ConnectionTimes,
     producer: Option<Producer>,
     sequences: [i32; PARTITIONS],
     phase: Phase,
@@ -184,8 +193,7 @@ struct TransactionWorld {
     partitions: Vec<Partition>,
     clients: Vec<Client>,
     batches: Vec<Batch>,
-    /// Each with the time at which its connection was opened.
-    late_requests: Vec<(CoordinatorRequest, Instant)>,
+    late_requests: Vec<(CoordinatorRequest, ConnectionTimes)>,
     /// Advances whenever a connection is opened or the coordinator changes. Only the order of these events matters.
     connection_clock: Instant,
     markers: Vec<Marker>,
@@ -260,7 +268,7 @@ fn coordinator() -> Runtime<TransactionShard> {
 impl TransactionWorld {
     fn new(scope: TransactionScope) -> Self {
         let client = Client {
-            connected_at: Instant(0),
+            connection: ConnectionTimes::default(),
             producer: None,
             sequences: [0; PARTITIONS],
             phase: Phase::Absent,
@@ -380,13 +388,21 @@ impl TransactionWorld {
     fn ask(
         &mut self,
         ask: CoordinatorRequest,
-        connected_at: Instant,
+        connection: ConnectionTimes,
         fate: ConnectionFate,
     ) -> Result<TransactionResponse, ErrorCode> {
-        let source = self
-            .scope
-            .checks_connections
-            .then(|| (RequestSource::new(connected_at, Silence::since(connected_at), ID), fate));
+        let is_like_java = self.scope.hides_close;
+        let correlation_id = if is_like_java { connection.opened_at.0 as i32 } else { 0 };
+        let source = RequestSource {
+            opening: ConnectionOpening { at: connection.opened_at, correlation_id },
+            correlation_id,
+            // In the worst case, another delayed request has just been answered.
+            silent_since: self.connection_clock,
+            in_use_at: connection.in_use_at,
+            repeats_end_txn: is_like_java,
+            client_id_hash: 0,
+        };
+        let source = self.scope.checks_connections.then_some((source, fate));
         let version = self.scope.version;
         let id: Arc<str> = ID.into();
         match ask {
@@ -431,7 +447,23 @@ impl TransactionWorld {
     }
 
     fn reconnect(&mut self, client: usize) {
-        self.clients[client].connected_at = self.tick();
+        let now = self.tick();
+        self.clients[client].connection = ConnectionTimes { opened_at: now, in_use_at: now };
+    }
+
+    /// Sends a request on the client's current connection.
+    fn send(&mut self, client: usize, ask: CoordinatorRequest) -> Result<TransactionResponse, ErrorCode> {
+        let mut answer = self.ask(ask, self.clients[client].connection, ConnectionFate::Open);
+        if self.scope.hides_close {
+            if answer == Err(LATE_REQUEST) && self.used.coordinators_lost > 0 {
+                self.reconnect(client);
+                answer = self.ask(ask, self.clients[client].connection, ConnectionFate::Open);
+            }
+            // Without a hidden close, this time only decides how long a request waits, and would multiply the states.
+            self.clients[client].connection.in_use_at = self.connection_clock;
+        }
+        assert_ne!(answer, Err(LATE_REQUEST), "a connection that its client uses is not refused");
+        answer
     }
 
     fn asks(&self, client: usize) -> Option<CoordinatorRequest> {
@@ -777,11 +809,10 @@ impl Model for TransactionWorld {
                 let Some(ask) = self.asks(client) else { return Ok(()) };
                 if comes_again {
                     self.used.late_requests += 1;
-                    self.late_requests.push((ask, self.clients[client].connected_at));
+                    self.late_requests.push((ask, self.clients[client].connection));
                     self.reconnect(client);
                 }
-                let answer = self.ask(ask, self.clients[client].connected_at, ConnectionFate::Open);
-                assert_ne!(answer, Err(LATE_REQUEST), "a connection that its client uses is never refused");
+                let answer = self.send(client, ask);
                 if is_heard {
                     self.hear(client, answer)?;
                 } else {
@@ -789,10 +820,11 @@ impl Model for TransactionWorld {
                 }
             }
             TransactionStep::LateRequest(at) => {
-                let (ask, connected_at) = self.late_requests.remove(at);
+                let (ask, connection) = self.late_requests.remove(at);
                 let before = self.transaction().cloned();
-                let _ = self.ask(ask, connected_at, ConnectionFate::Closed);
                 let is_end = matches!(ask, CoordinatorRequest::End { .. });
+                let fate = if is_end && self.scope.hides_close { ConnectionFate::Open } else { ConnectionFate::Closed };
+                let _ = self.ask(ask, connection, fate);
                 if self.scope.checks_connections && !is_end && self.transaction() != before.as_ref() {
                     return Err(format!("rule 6: the late {ask:?} has changed the transaction"));
                 }

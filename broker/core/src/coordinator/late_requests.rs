@@ -8,8 +8,8 @@
 //!
 //! The late copy is identical to a request that the client could send now, so only its connection gives it away. An
 //! older connection alone proves nothing, because a client with a pool uses its connections in any order. A request is
-//! refused only with evidence that its connection was abandoned: the client has closed it, or has replaced it after a
-//! long silence. See `docs/decisions/0046-late-requests.md`.
+//! refused if its correlation ID shows that it was written before the newer connection was opened, if its connection
+//! was replaced after a long silence, or if the client has closed it. See `docs/decisions/0046-late-requests.md`.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -26,7 +26,7 @@ pub const LATE_REQUEST: ErrorCode = ErrorCode::NetworkException;
 /// minutes, and a broker closes a silent connection after 10.
 pub const REQUEST_DELAY_MAX: Duration = Duration::from_secs(16 * 60);
 
-/// Limits the table of connections to about 6 MB per coordinator. With more keys than this, a key may be evicted before
+/// Limits the table of connections to about 8 MB per coordinator. With more keys than this, a key may be evicted before
 /// [`REQUEST_DELAY_MAX`] has passed.
 const KEYS_PER_GENERATION_MAX: usize = 100_000;
 
@@ -37,46 +37,34 @@ const REPLACED_AFTER: Duration = Duration::from_secs(2);
 /// How long after a late request the end of its stream may arrive. This allows for one retransmission.
 const CLOSE_DELAY_MAX: Duration = Duration::from_millis(500);
 
-/// The times in which a connection had nothing to answer, and its client may have been waiting for delayed requests.
+/// The connection on which a request arrived, and the request's place on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Silence {
-    /// When the connection last had all its requests answered.
-    since: Instant,
-    /// The start and the end of the last long silence. The request that ended it may have been delayed too, so its
-    /// response does not show that the client is still there.
-    last_long: Option<(Instant, Instant)>,
-}
-
-impl Silence {
-    pub fn since(since: Instant) -> Self {
-        Self { since, last_long: None }
-    }
-
-    /// Records that the connection has answered all its requests, of which the last had arrived at `asked_at`.
-    pub fn on_answered(&mut self, asked_at: Instant, now: Instant) {
-        if asked_at.saturating_since(self.since) >= REPLACED_AFTER {
-            self.last_long = Some((self.since, asked_at));
-        }
-        self.since = now;
-    }
-
-    fn includes(self, time: Instant) -> bool {
-        self.since < time || self.last_long.is_some_and(|(start, end)| start < time && time < end)
-    }
-}
-
-/// The connection on which a request arrived.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestSource {
-    connected_at: Instant,
-    silence: Silence,
-    client_id_hash: u64,
+    pub opening: ConnectionOpening,
+    pub correlation_id: i32,
+    /// When the connection last had all its requests answered.
+    pub silent_since: Instant,
+    /// When the connection's previous transactional request arrived, or else when it was opened. A client waits for the
+    /// response to one such request before it sends the next, so it had not abandoned the connection then. Requests of
+    /// other APIs prove nothing, because they may have been delayed together with this one.
+    pub in_use_at: Instant,
+    /// True if the client has named its software (KIP-511). Such clients repeat an EndTxn that gets NOT_COORDINATOR.
+    pub repeats_end_txn: bool,
+    pub client_id_hash: u64,
 }
 
 impl RequestSource {
-    pub fn new(connected_at: Instant, silence: Silence, client_id: &str) -> Self {
-        Self { connected_at, silence, client_id_hash: hash(client_id) }
+    pub fn hash_client_id(client_id: &str) -> u64 {
+        hash(client_id)
     }
+}
+
+/// How a connection began. A newer connection is greater.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct ConnectionOpening {
+    pub at: Instant,
+    /// The correlation ID of the first request after authentication.
+    pub correlation_id: i32,
 }
 
 /// What is known about the connection of a request.
@@ -103,17 +91,21 @@ pub struct DoubtedRequest<R> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RetryKey {
     hash: u64,
-    is_shared: bool,
+    kind: RetryKind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RetryKind {
+    /// Several processes may use the key in turn, so a newer connection need not be a replacement.
+    Shared,
+    WithinTransaction,
+    /// A late copy would commit or abort half a transaction.
+    EndOfTransaction,
 }
 
 impl RetryKey {
-    pub fn of(fields: impl Hash) -> Self {
-        Self { hash: hash(fields), is_shared: false }
-    }
-
-    /// Creates a key that several processes may use in turn, so that a newer connection need not be a replacement.
-    pub fn shared(fields: impl Hash) -> Self {
-        Self { hash: hash(fields), is_shared: true }
+    pub fn new(kind: RetryKind, fields: impl Hash) -> Self {
+        Self { hash: hash(fields), kind }
     }
 }
 
@@ -123,21 +115,21 @@ fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// For each [`RetryKey`], the time at which the newest connection that used it was opened. The table is kept only in
-/// memory, and is dropped when the coordinator resigns.
+/// For each [`RetryKey`], the newest connection that has used it. The table is kept only in memory, and is dropped when
+/// the coordinator resigns.
 #[derive(Clone, Debug, Default)]
 pub struct NewestConnections {
     /// The keys used since `current_since`. Periodically `current` replaces `previous`, which expires old keys without
     /// a timer or a scan.
-    current: BTreeMap<u64, Instant>,
-    previous: BTreeMap<u64, Instant>,
+    current: BTreeMap<u64, ConnectionOpening>,
+    previous: BTreeMap<u64, ConnectionOpening>,
     current_since: Instant,
     /// When this broker became the coordinator again, if it had recently been the coordinator before.
     returned_at: Option<Instant>,
 }
 
 impl NewestConnections {
-    /// Records that this broker became the coordinator again at `returned_at`, which makes all silent connections
+    /// Records that this broker became the coordinator again at `returned_at`, which makes all older connections
     /// suspect. A client may have sent a request on one of them during this broker's previous leadership, and then
     /// retried it at another coordinator.
     pub fn on_returned(&mut self, returned_at: Instant) {
@@ -155,15 +147,25 @@ impl NewestConnections {
 
         let hash = key.hash ^ source.client_id_hash;
         let newest = self.current.entry(hash).or_insert_with(|| self.previous.remove(&hash).unwrap_or_default());
-        *newest = source.connected_at.max(*newest);
+        *newest = source.opening.max(*newest);
+        let is_older = source.opening < *newest;
 
-        let is_older = source.connected_at < *newest;
-        let is_silent_since_return = self.returned_at.is_some_and(|returned_at| {
-            source.silence.includes(returned_at) && now.saturating_since(returned_at) < REQUEST_DELAY_MAX
+        // Java and librdkafka continue their numbering on a new connection, so a lower ID was written before that one
+        // was opened. A pool numbers either all its requests in order, or those of each connection from the start.
+        let is_overtaken = is_older && source.correlation_id < newest.correlation_id;
+        let is_replaced = newest.at.saturating_since(source.silent_since) >= REPLACED_AFTER;
+        if key.kind != RetryKind::Shared && (is_overtaken || is_replaced) {
+            return ConnectionVerdict::Abandoned;
+        }
+
+        // A retry at another coordinator has left no trace here, so only a client that repeats its request can prove
+        // that it is still there.
+        let is_unused_since_return = self.returned_at.is_some_and(|returned_at| {
+            source.in_use_at < returned_at && now.saturating_since(returned_at) < REQUEST_DELAY_MAX
         });
-        if !key.is_shared && newest.saturating_since(source.silence.since) >= REPLACED_AFTER {
+        if is_unused_since_return && key.kind == RetryKind::EndOfTransaction && source.repeats_end_txn {
             ConnectionVerdict::Abandoned
-        } else if source.silence.includes(*newest) || is_silent_since_return {
+        } else if is_unused_since_return || source.in_use_at < newest.at {
             ConnectionVerdict::AbandonedIfClosed(CLOSE_DELAY_MAX)
         } else if is_older {
             // The client has used both connections at once. A pool does that all the time, and must not wait.
@@ -187,91 +189,112 @@ mod tests {
         Instant(0) + Duration::from_secs(second)
     }
 
-    /// Each step has the current second, the key, the client ID, the seconds at which the connection was opened and
-    /// fell silent, and the verdict.
-    fn check(mut connections: NewestConnections, steps: &[(u64, &str, &str, [u64; 2], ConnectionVerdict)]) {
-        for step @ &(now, key, client_id, [connected, silent], expected) in steps {
-            let source = RequestSource::new(second(connected), Silence::since(second(silent)), client_id);
-            let key = if key == "init" { RetryKey::shared(key) } else { RetryKey::of(key) };
-            assert_eq!(connections.judge(key, source, second(now)), expected, "{step:?}");
+    /// Takes the seconds at which the connection was opened, had its last transactional request, and fell silent.
+    fn on([opened, in_use, silent]: [u64; 3]) -> RequestSource {
+        RequestSource {
+            opening: ConnectionOpening { at: second(opened), correlation_id: 0 },
+            in_use_at: second(in_use),
+            silent_since: second(silent),
+            ..RequestSource::default()
+        }
+    }
+
+    /// Sets the correlation IDs of the connection's first request and of this one.
+    fn numbered(source: RequestSource, first: i32, correlation_id: i32) -> RequestSource {
+        let opening = ConnectionOpening { correlation_id: first, ..source.opening };
+        RequestSource { opening, correlation_id, ..source }
+    }
+
+    /// Each step has the current second, the key, the request's source and the verdict.
+    fn check(mut connections: NewestConnections, steps: &[(u64, &str, RequestSource, ConnectionVerdict)]) {
+        for step @ &(now, key, source, expected) in steps {
+            let kind = match key {
+                "init" => RetryKind::Shared,
+                "end" => RetryKind::EndOfTransaction,
+                _ => RetryKind::WithinTransaction,
+            };
+            assert_eq!(connections.judge(RetryKey::new(kind, key), source, second(now)), expected, "{step:?}");
         }
     }
 
     #[test]
-    fn a_connection_is_replaced_only_by_one_of_the_same_key_and_client_that_follows_a_long_silence() {
+    fn a_connection_is_replaced_by_one_of_the_same_key_and_client_that_follows_a_long_silence() {
         let steps = [
-            (5, "end", "a", [1, 4], InUse),
-            (50, "end", "a", [35, 35], InUse),
-            (50, "end", "a", [1, 5], Abandoned),
-            (50, "end", "a", [1, 34], DOUBTED),
-            (50, "end", "a", [35, 50], InUse),
-            (50, "add", "a", [1, 5], InUse),
-            (50, "end", "b", [1, 5], InUse),
+            (5, "end", on([1, 4, 4]), InUse),
+            (50, "end", on([35, 35, 35]), InUse),
+            (50, "end", on([1, 5, 5]), Abandoned),
+            (50, "end", on([1, 5, 34]), DOUBTED),
+            (50, "end", on([35, 50, 50]), InUse),
+            (50, "add", on([1, 5, 5]), InUse),
+            (50, "end", RequestSource { client_id_hash: 1, ..on([1, 5, 5]) }, InUse),
         ];
         check(NewestConnections::default(), &steps);
     }
 
     #[test]
-    fn a_connection_that_was_used_beside_the_newest_one_does_not_wait_however_long_it_has_been_idle() {
-        check(NewestConnections::default(), &[(3, "end", "a", [2, 2], InUse), (500, "end", "a", [1, 3], POOLED)]);
+    fn a_request_that_was_numbered_before_the_newest_connection_is_late_whatever_the_timing() {
+        let steps = [
+            (5, "end", numbered(on([5, 5, 5]), 21, 22), InUse),
+            (9, "end", numbered(on([1, 4, 4]), 1, 20), Abandoned),
+            (9, "end", numbered(on([1, 4, 9]), 1, 20), Abandoned),
+            // A pool with one counter for all its connections.
+            (9, "end", numbered(on([1, 4, 4]), 1, 23), DOUBTED),
+            // The counter has wrapped around.
+            (9, "end", numbered(on([5, 8, 8]), 21, 0), InUse),
+        ];
+        check(NewestConnections::default(), &steps);
+    }
+
+    #[test]
+    fn a_pooled_connection_waits_until_it_has_had_a_transactional_request_beside_the_newest_one() {
+        let steps = [
+            (3, "end", numbered(on([2, 2, 2]), 1, 900), InUse),
+            (4, "end", numbered(on([1, 1, 3]), 1, 2), DOUBTED),
+            (500, "end", numbered(on([1, 4, 4]), 1, 3), POOLED),
+        ];
+        check(NewestConnections::default(), &steps);
     }
 
     #[test]
     fn a_process_may_take_its_transactional_id_back_on_an_idle_connection() {
-        check(NewestConnections::default(), &[(50, "init", "a", [50, 50], InUse), (60, "init", "a", [1, 2], DOUBTED)]);
+        let steps = [(50, "init", numbered(on([50, 50, 50]), 7, 8), InUse), (60, "init", on([1, 2, 2]), DOUBTED)];
+        check(NewestConnections::default(), &steps);
     }
 
     #[test]
     fn a_key_is_remembered_for_the_longest_delay_and_then_forgotten() {
         let steps = [
-            (15 * MINUTE, "kept", "a", [9, 9], InUse),
-            (15 * MINUTE, "idle", "a", [9, 9], InUse),
-            (16 * MINUTE, "other", "a", [1, 1], InUse),
-            (31 * MINUTE, "kept", "a", [1, 1], Abandoned),
-            (32 * MINUTE, "other", "a", [1, 1], InUse),
-            (33 * MINUTE, "kept", "a", [1, 1], Abandoned),
-            (33 * MINUTE, "idle", "a", [1, 1], InUse),
+            (15 * MINUTE, "kept", on([9; 3]), InUse),
+            (15 * MINUTE, "idle", on([9; 3]), InUse),
+            (16 * MINUTE, "other", on([1; 3]), InUse),
+            (31 * MINUTE, "kept", on([1; 3]), Abandoned),
+            (32 * MINUTE, "other", on([1; 3]), InUse),
+            (33 * MINUTE, "kept", on([1; 3]), Abandoned),
+            (33 * MINUTE, "idle", on([1; 3]), InUse),
         ];
         check(NewestConnections::default(), &steps);
     }
 
     #[test]
-    fn a_coordinator_that_has_returned_doubts_a_connection_until_it_has_answered_on_it() {
+    fn a_coordinator_that_has_returned_doubts_a_connection_until_it_has_had_a_transactional_request() {
         let mut connections = NewestConnections::default();
         connections.on_returned(second(10));
+        let repeating = |times| RequestSource { repeats_end_txn: true, ..on(times) };
         let steps = [
-            (11, "end", "a", [1, 2], DOUBTED),
-            (12, "end", "a", [1, 11], InUse),
-            (17 * MINUTE, "end", "b", [1, 2], InUse),
+            (12, "end", on([1, 2, 11]), DOUBTED),
+            (12, "end", repeating([1, 2, 11]), Abandoned),
+            (12, "add", repeating([1, 2, 11]), DOUBTED),
+            (12, "end", repeating([1, 11, 11]), InUse),
+            (17 * MINUTE, "end", repeating([1, 2, 2]), InUse),
         ];
         check(connections, &steps);
-    }
-
-    #[test]
-    fn the_response_to_another_delayed_request_does_not_end_the_doubt() {
-        // The connection is opened at second 1, and a request arrives on it at second 40.
-        let mut silence = Silence::since(second(5));
-        silence.on_answered(second(40), second(42));
-        silence.on_answered(second(43), second(43));
-        let judge = |connections: &mut NewestConnections, connected, silence| {
-            connections.judge(RetryKey::of("end"), RequestSource::new(second(connected), silence, ""), second(43))
-        };
-
-        for (newer, expected) in [(3, POOLED), (35, DOUBTED), (41, POOLED)] {
-            let mut connections = NewestConnections::default();
-            judge(&mut connections, newer, Silence::since(second(newer)));
-            assert_eq!(judge(&mut connections, 1, silence), expected, "{newer}");
-        }
-        let mut returned = NewestConnections::default();
-        returned.on_returned(second(35));
-        assert_eq!(judge(&mut returned, 1, silence), DOUBTED);
     }
 
     #[test]
     fn memory_is_bounded() {
         let mut connections = NewestConnections::default();
         for key in 0..3 * KEYS_PER_GENERATION_MAX {
-            connections.judge(RetryKey::of(key), RequestSource::new(second(1), Silence::default(), ""), second(1));
+            connections.judge(RetryKey::new(RetryKind::WithinTransaction, key), on([1; 3]), second(1));
         }
         assert_eq!(connections.current.len() + connections.previous.len(), 2 * KEYS_PER_GENERATION_MAX);
     }

@@ -31,7 +31,8 @@ mod timers;
 
 pub use events::{CoordinatorEvent, EventCounts};
 pub use late_requests::{
-    DoubtedRequest, LATE_REQUEST, NewestConnections, REQUEST_DELAY_MAX, RequestSource, RetryKey, Silence,
+    ConnectionOpening, DoubtedRequest, LATE_REQUEST, NewestConnections, REQUEST_DELAY_MAX, RequestSource, RetryKey,
+    RetryKind,
 };
 pub use partition::{java_hash, partition_for};
 pub use runtime::{Completion, LoadError, Runtime, RuntimeConfig, TIMER_RETRY_AFTER, TransactionEnd};

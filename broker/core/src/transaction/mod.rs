@@ -39,7 +39,7 @@ use self::ages::TransactionAges;
 pub use self::records::TransactionRecord;
 pub use self::state::{NamedPartition, Transaction, TransactionState, TransactionVersion};
 use crate::coordinator::{
-    AppendOutcome, EncodedRecord, Origin, RetryKey, Shard, ShardTurn, SkipReason, Ticket, TimelineMap,
+    AppendOutcome, EncodedRecord, Origin, RetryKey, RetryKind, Shard, ShardTurn, SkipReason, Ticket, TimelineMap,
 };
 
 /// The internal topic that stores the state of transactions.
@@ -315,12 +315,12 @@ impl Shard for TransactionShard {
     /// identifies a request's transaction, so only InitProducerId needs a key, because it need not carry an epoch.
     fn retry_key(request: &TransactionRequest) -> Option<RetryKey> {
         match request {
-            TransactionRequest::Init { id, .. } => Some(RetryKey::shared((ApiKey::InitProducerId, id))),
-            TransactionRequest::AddPartitions { producer, version, .. } if !version.bumps_epoch() => {
-                Some(RetryKey::of((ApiKey::AddPartitionsToTxn, producer.id, producer.epoch)))
-            }
+            TransactionRequest::Init { id, .. } => Some(RetryKey::new(RetryKind::Shared, (ApiKey::InitProducerId, id))),
+            TransactionRequest::AddPartitions { producer, version, .. } if !version.bumps_epoch() => Some(
+                RetryKey::new(RetryKind::WithinTransaction, (ApiKey::AddPartitionsToTxn, producer.id, producer.epoch)),
+            ),
             TransactionRequest::End { producer, version, .. } if !version.bumps_epoch() => {
-                Some(RetryKey::of((ApiKey::EndTxn, producer.id, producer.epoch)))
+                Some(RetryKey::new(RetryKind::EndOfTransaction, (ApiKey::EndTxn, producer.id, producer.epoch)))
             }
             _ => None,
         }

@@ -20,7 +20,6 @@ pub struct ClientConnection {
 pub struct CloseWatch {
     is_wanted: AtomicBool,
     is_closed: AtomicBool,
-    has_waited: AtomicBool,
 }
 
 impl CloseWatch {
@@ -31,16 +30,10 @@ impl CloseWatch {
         }
     }
 
-    /// Returns true if a request has waited for the close since the last call, and the connection has stayed open.
-    pub fn take_proof_of_life(&self) -> bool {
-        self.has_waited.swap(false, Ordering::Relaxed) && !self.is_closed.load(Ordering::Relaxed)
-    }
-
     pub(super) async fn is_closed_after(&self, world: &World, wait: Duration) -> bool {
         self.is_wanted.store(true, Ordering::Relaxed);
         if !wait.is_zero() {
             world.sleep(wait).await;
-            self.has_waited.store(true, Ordering::Relaxed);
         }
         // The task calls `update` before it polls this future again.
         tokio::task::yield_now().await;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_broker_core::coordinator::{RequestSource, Silence};
+use odradek_broker_core::coordinator::RequestSource;
 use odradek_broker_core::group::{GroupQuery, GroupRequest, GroupResponse, OFFSETS_TOPIC};
 use odradek_broker_core::transaction::{
     Producer, TRANSACTIONS_TOPIC, TransactionResponse, TransactionVersion, TwoPhase,
@@ -37,11 +37,11 @@ impl ProducerIdBlocks for Blocks {
     }
 }
 
-/// A connection that is newer than every leadership.
+/// A connection that has been used under every leadership.
 fn source() -> super::ClientConnection {
     let newest = odradek_common::time::Instant(u64::MAX);
     super::ClientConnection {
-        source: RequestSource::new(newest, Silence::since(newest), ""),
+        source: RequestSource { in_use_at: newest, ..RequestSource::default() },
         close: Default::default(),
     }
 }

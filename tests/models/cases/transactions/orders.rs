@@ -14,6 +14,7 @@ const QUIET: TransactionScope = TransactionScope {
     unheard: 0,
     late_requests: 0,
     checks_connections: true,
+    hides_close: false,
     late_markers: 0,
     tells_decision: true,
     coordinators_lost: 0,
@@ -47,6 +48,8 @@ fn messages_that_come_again_break_no_transaction() {
 fn late_requests_break_no_transaction_even_if_the_coordinator_moves_and_returns() {
     let scope = TransactionScope { version: TransactionVersion::V0, late_requests: 1, coordinators_lost: 1, ..QUIET };
     assert!(check("a late request of the first protocol", TransactionWorld::new(scope), scope.states_max).is_complete);
+    let hidden = TransactionWorld::new(TransactionScope { hides_close: true, ..scope });
+    assert!(check("a late EndTxn without a close", hidden, 2 * scope.states_max).is_complete);
     holds("late requests", TransactionScope { late_requests: 2, coordinators_lost: 1, ..QUIET });
     holds("late requests of two producers", TransactionScope { late_requests: 1, producers: 2, ..QUIET });
 }

@@ -43,7 +43,7 @@ use super::streams::StreamsGroup;
 use super::topics::GroupTopics;
 use super::turn::{GroupPending, GroupTimer, GroupTurn};
 use crate::coordinator::{
-    AppendOutcome, EncodedRecord, InTransaction, Origin, RetryKey, Shard, SkipReason, Ticket, response_error,
+    AppendOutcome, EncodedRecord, InTransaction, Origin, RetryKey, RetryKind, Shard, SkipReason, Ticket, response_error,
 };
 
 /// The groups and offsets of one partition of `__consumer_offsets`.
@@ -285,15 +285,14 @@ impl Shard for GroupShard {
         }
     }
 
-    /// Returns the key by which delayed duplicates of offset commits are detected. An OffsetCommit without a member ID
-    /// has none, because unrelated consumers may share a group ID and a client ID.
     /// OffsetCommit has no key. A late one only makes records be read again, and some clients seek by committing a lower
     /// offset, so refusing one could skip records.
     fn retry_key(request: &GroupRequest) -> Option<RetryKey> {
         match request {
             GroupRequest::CommitInTransaction { transaction, request, .. } => {
                 let InTransaction { producer, epoch, .. } = transaction;
-                Some(RetryKey::of((ApiKey::TxnOffsetCommit, request.group_id.as_str(), producer, epoch)))
+                let fields = (ApiKey::TxnOffsetCommit, request.group_id.as_str(), producer, epoch);
+                Some(RetryKey::new(RetryKind::WithinTransaction, fields))
             }
             _ => None,
         }
