@@ -3,6 +3,7 @@
 //! - [`partition`]: what a partition's leader and followers do (ISR, high watermark, truncation).
 //! - [`purgatory`]: delayed requests, each of which is completed exactly once.
 //! - [`cleaning`]: which compacted log is cleaned next.
+//! - [`clock_check`]: when the cluster's time replaces a wrong system clock.
 //! - [`deletion_clock`]: the clock for retention, which distrusts large forward jumps of the wall clock.
 //! - [`log_source`]: where a partition's log comes from when it is opened.
 //! - [`log_start`]: how a leader applies and commits the log start offset in the metadata.
@@ -36,6 +37,7 @@
 
 mod brokers;
 pub mod cleaning;
+pub mod clock_check;
 pub mod cold_reader;
 pub mod coordinator;
 pub mod deletion_clock;

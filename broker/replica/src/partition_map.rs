@@ -12,7 +12,7 @@ use imbl::OrdMap;
 use odradek_broker_core::deletion_clock::DeletionClock;
 use odradek_broker_core::missed_records::RefusedReads;
 use odradek_common::config::BrokerConfig;
-use odradek_common::time::Timestamp;
+use odradek_common::time::{Now, Timestamp};
 use odradek_common::unread::HarmlessDeletions;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
 use odradek_metadata::{Image, PartitionRegistration};
@@ -134,11 +134,12 @@ impl PartitionMap {
     }
 
     /// Returns the time by which old data expires. It stays behind the wall clock for a while after that has jumped far
-    /// ahead.
+    /// ahead. It never passes the system clock, from which files have their times.
     pub fn deletion_time(&self) -> Timestamp {
         let mut clock = self.clock.lock();
         let was_doubting = clock.is_doubting();
-        let now = self.world.now();
+        let system = self.world.clock.now();
+        let now = Now { wall: system.wall.min(self.world.clock_correction.apply(system).wall), ..system };
         let time = clock.read(now);
         let is_doubting = clock.is_doubting();
         drop(clock);

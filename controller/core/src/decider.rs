@@ -134,11 +134,11 @@ pub enum Event {
         broker: BrokerId,
         partitions: usize,
     },
-    /// Leadership was moved away from replicas whose log directories are full.
+    /// Leadership was moved away from replicas whose brokers lack disk space or file descriptors.
     LeadersLeaveFullDirectories {
         partitions: usize,
     },
-    /// A broker has left some ISRs instead of being fenced, because it is the last member of another.
+    /// A broker has left some ISRs without being fenced, because its replication there has stalled.
     BrokerLeavesIsrs {
         broker: BrokerId,
         partitions: usize,
@@ -225,7 +225,10 @@ impl fmt::Display for Event {
                  with acks=1"
             ),
             Self::LeadersLeaveFullDirectories { partitions } => {
-                write!(f, "{partitions} partition(s) get a new leader because their leader's log directory is full")
+                write!(
+                    f,
+                    "{partitions} partition(s) get a new leader because theirs lacks disk space or file descriptors"
+                )
             }
             Self::BrokerLeavesIsrs { broker, partitions, reason } => {
                 write!(f, "broker {broker} leaves the ISR of {partitions} partition(s): {reason}")
@@ -292,6 +295,8 @@ pub struct Decider {
     pub(crate) request_outcomes: RequestOutcomes,
     pub(crate) mutations: MutationQuotas,
     pub(crate) token_index: TokenIndex,
+    /// The time on which most brokers' clocks agreed at the last tick, if they did.
+    pub(crate) cluster_time: Option<Now>,
     pub(crate) tokens_checked: Option<Now>,
     pub(crate) kept_expiry: KeptTopicExpiry,
     pub(crate) balancer: BalanceState,
@@ -311,6 +316,7 @@ impl Decider {
             intact: restarted_elr_members(&image, &settings),
             mutations: MutationQuotas::new(settings.mutation_windows),
             token_index: TokenIndex::default(),
+            cluster_time: None,
             tokens_checked: None,
             brokers_due: now + BROKERS_START_TIMEOUT,
             kept_expiry: KeptTopicExpiry::default(),

@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use odradek_common::api_error::ApiError;
 use odradek_common::seeded_bugs::{Bug, active};
-use odradek_common::time::{Instant, Now};
+use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid, optional_assert};
 use odradek_metadata::proto::{self, record::Kind};
-use odradek_metadata::{BrokerRegistration, DirectoryId, PartitionRegistration};
+use odradek_metadata::{BrokerRegistration, DirectoryId};
 
+use crate::clock::wall_at;
 use crate::damage::DamageReport;
 use crate::decider::{Context, Decider, Decision, Draft, Event};
 use crate::elections::{IsrDeparture, can_lead};
@@ -49,6 +50,8 @@ pub struct Heartbeat {
     pub reconnect_time: Duration,
     /// The brokers whose fetch requests or fetch responses the sender has been waiting too long for.
     pub silent_peers: Vec<(BrokerId, BrokerEpoch)>,
+    /// The sender's system clock. `None` if the broker runs an older release.
+    pub clock: Option<Timestamp>,
 }
 
 /// The response to a heartbeat.
@@ -60,6 +63,8 @@ pub struct HeartbeatReply {
     /// True if another broker reports this one as unresponsive. The caller then probes its port, and calls
     /// [`Decider::port_silent`] if that accepts no connection.
     pub is_reported: bool,
+    /// The time on which the clocks of most brokers agree, if they do.
+    pub cluster_time: Option<Timestamp>,
 }
 
 impl Decider {
@@ -86,6 +91,7 @@ impl Decider {
         let liveness = self.liveness.entry(id, broker.epoch, now);
         liveness.heard(stream, message.metadata_offset, now);
         liveness.reconnect_time = message.reconnect_time;
+        liveness.clock = message.clock.map(|wall| Now { instant: now, wall });
         let shutdown_offset = liveness.shutdown_offset;
         let has_new_marks = self.marks.update(id, &message.marks);
         if liveness.full.heard(&message.full_log_dirs, now) || has_new_marks {
@@ -134,6 +140,7 @@ impl Decider {
         }
 
         reply.is_fenced = draft.image.broker(id).is_none_or(|broker| broker.fenced);
+        reply.cluster_time = self.cluster_time.map(|reading| wall_at(reading, now));
         reply.is_reported = self.liveness.is_reported(id, now);
         assert!(reply.is_fenced || !reply.should_shut_down, "only a fenced broker may stop");
 
@@ -180,7 +187,7 @@ impl Decider {
         if let Some(broker) = self.overlay.broker(id).filter(|broker| broker.epoch == epoch && !broker.fenced)
             && self.liveness.is_reported(id, context.now.instant)
         {
-            draft.replace_broker(broker, FenceReason::PortSilent, |partition| partition.leader == id, &self.settings);
+            draft.replace_unreachable_leader(broker, &self.settings);
         }
         self.decide(draft, ())
     }
@@ -229,11 +236,6 @@ impl Decider {
         let misses_most = self.liveness.misses_most_brokers(&self.overlay, now);
         let unfenced: Vec<_> = self.overlay.alive_brokers().cloned().collect();
         for broker in unfenced {
-            if self.liveness.is_cut_off(broker.id, now) && draft.has_room_for(1) {
-                draft.replace_broker(&broker, FenceReason::CutOff, |_| true, &self.settings);
-                continue;
-            }
-
             let reason = match self.liveness.verdict(broker.id, now) {
                 Verdict::Alive => match self.liveness.reporter_of(broker.id) {
                     Some(reporter) if !draft.is_last_in_some_isr(broker.id) => {
@@ -260,13 +262,16 @@ impl Decider {
             draft.fence(&broker, reason, &self.settings);
         }
 
+        self.route_around_cut_links(&mut draft, now);
         self.move_leaders_to_room(&mut draft, now);
         self.review_damage(&mut draft);
         self.run_due_elections(context, &mut draft);
         self.continue_decommissions(&mut draft, context.now);
         self.grow_partitions(&mut draft, context.now);
-        self.remove_expired_tokens(&mut draft, context.now);
-        self.purge_expired_topics(&mut draft, context.now);
+        self.compare_clocks(context.now);
+        let corrected = self.corrected(context.now);
+        self.remove_expired_tokens(&mut draft, corrected);
+        self.purge_expired_topics(&mut draft, corrected);
 
         let checks = draft.image.alive_brokers().map(|broker| self.liveness.next_check(broker.id, now));
         let check = checks.min().unwrap_or(now + TICK_INTERVAL_MAX).min(now + TICK_INTERVAL_MAX);
@@ -296,19 +301,14 @@ impl Draft {
         self.leave_isrs(broker.id, settings);
     }
 
-    /// Takes a broker that sends heartbeats out of the ISRs of the partitions that it `stalls`, where another member can
+    /// Takes a broker whose port is silent out of the ISRs of the partitions that it leads, where another member can
     /// lead. It is fenced until its next heartbeat, unless that would take a partition offline.
-    fn replace_broker(
-        &mut self,
-        broker: &BrokerRegistration,
-        reason: FenceReason,
-        stalls: impl Fn(&PartitionRegistration) -> bool,
-        settings: &Settings,
-    ) {
+    fn replace_unreachable_leader(&mut self, broker: &BrokerRegistration, settings: &Settings) {
         let id = broker.id;
+        let reason = FenceReason::PortSilent;
         let stalled = self.select_partitions_on(id, |partition| {
             let can_take_over = |other: &BrokerId| *other != id && can_lead(&self.image, partition, *other);
-            stalls(partition) && partition.isr.contains(&id) && partition.isr.iter().any(can_take_over)
+            partition.leader == id && partition.isr.iter().any(can_take_over)
         });
         if stalled.is_empty() {
             return;

@@ -9,7 +9,7 @@
 //!   [`fencing`], [`guards`], [`tokens`], [`restore`]: requests from administrators
 //! - [`brokers`], [`heartbeat`], [`alter_partition`], [`directories`], [`producer_ids`], [`remote`]: requests from
 //!   brokers
-//! - `liveness`, `silence_reports`: broker failure detection
+//! - `liveness`, `silence_reports`, `cut_links`: broker failure detection
 //! - [`placement`], [`partition_change`], [`elections`], `room`: replica placement and leader elections
 //! - [`handover`]: delays planned leader changes until the old leader's records are replicated
 //! - `last_leader`: waits for the last leader after all replicas were shut down
@@ -42,6 +42,7 @@ pub mod campaign;
 mod clock;
 pub mod configs;
 pub mod create_partitions;
+mod cut_links;
 pub mod damage;
 mod decider;
 pub mod decommission;

@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use odradek_common::time::Instant;
+use odradek_common::time::{Instant, Now};
 use odradek_common::{BrokerEpoch, BrokerId, Uuid};
 use odradek_metadata::Image;
 
@@ -56,9 +56,6 @@ const UNCALLED_MAX: Duration = Duration::from_secs(8);
 /// The time that this controller gets to probe the silent brokers and step down, before it fences most of the brokers.
 const PROBE_TIME: Duration = Duration::from_secs(1);
 
-/// How long a broker must report several healthy peers before the fault counts as its own.
-const CUT_OFF_TIME: Duration = Duration::from_secs(4);
-
 /// The id of one stream between a broker and this controller. Later streams have greater ids.
 pub type StreamId = u64;
 
@@ -78,7 +75,7 @@ pub enum FenceReason {
     },
     /// The broker sends heartbeats, but neither another broker nor this controller can reach its port.
     PortSilent,
-    /// The broker sends heartbeats, but cannot reach the other brokers, which do reach it and each other.
+    /// The broker sends heartbeats, but its replication with some other brokers has stalled.
     CutOff,
     Asked,
     Operator,
@@ -97,7 +94,7 @@ impl fmt::Display for FenceReason {
                 write!(f, "no heartbeat for {millis} ms, and its replication with broker {reporter} has stalled")
             }
             Self::PortSilent => write!(f, "its port accepts no connections, and its replication has stalled"),
-            Self::CutOff => write!(f, "its connections to the other brokers have stalled"),
+            Self::CutOff => write!(f, "its replication with another broker has stalled, although both are running"),
             Self::Asked => write!(f, "the broker requested it"),
             Self::Operator => write!(f, "an operator requested it, and it stays fenced until `odradek broker unfence`"),
             Self::ShutDown => write!(f, "it has shut down"),
@@ -139,6 +136,8 @@ pub(crate) struct BrokerLiveness {
     /// The metadata offset that must be applied before the response to the broker's last heartbeat is sent.
     pub(crate) response_offset: i64,
     pub(crate) full: BrokerFullDirectories,
+    /// The broker's system clock in its last heartbeat, with the time at which that arrived.
+    pub(crate) clock: Option<Now>,
     /// When the broker's last heartbeat arrived. Unlike `last_heard`, it is never advanced to excuse a delay.
     last_message: Instant,
     /// The other processes that have tried to register with this broker's ID, each with the time of its first attempt.
@@ -166,6 +165,7 @@ impl BrokerLiveness {
             shutdown_offset: None,
             response_offset: -1,
             full: BrokerFullDirectories::default(),
+            clock: None,
             last_message: now,
             rivals: Vec::new(),
         }
@@ -320,17 +320,10 @@ impl Liveness {
         reported_at.is_some_and(|at| now.saturating_since(at) <= REPORT_GAP_MAX)
     }
 
-    /// Returns true if the broker keeps reporting several peers whose heartbeats arrive, and no other broker reports
-    /// either it or them. Its outgoing connections are then blocked.
-    pub(crate) fn is_cut_off(&self, id: BrokerId, now: Instant) -> bool {
-        let Some(broker) = self.brokers.get(&id) else { return false };
-        let lasting = broker.reports.current(now).filter(|(_, series)| *series >= CUT_OFF_TIME);
-        let peers = Vec::from_iter(lasting.map(|(peer, _)| peer));
-        let others = self.brokers.iter().filter(|(other, _)| **other != id);
-        let mut reported = others.flat_map(|(_, other)| other.reports.current(now));
-        peers.len() >= 2
-            && !peers.iter().any(|peer| self.is_overdue(*peer, now))
-            && !reported.any(|(peer, _)| peer == id || peers.contains(&peer))
+    /// Returns the current reports of unresponsive peers: the reporter, the peer, and how long the report has lasted.
+    pub(crate) fn reports(&self, now: Instant) -> impl Iterator<Item = (BrokerId, BrokerId, Duration)> {
+        let brokers = self.brokers.iter();
+        brokers.flat_map(move |(id, broker)| broker.reports.current(now).map(|(peer, series)| (*id, peer, series)))
     }
 
     /// Records that a stream has closed. Older streams are ignored, because after a reconnect the new stream may open

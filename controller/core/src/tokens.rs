@@ -177,11 +177,13 @@ impl Decider {
         self.decide(draft, expired)
     }
 
-    /// Removes expired tokens. The check runs when the controller becomes active, and then every
-    /// `delegation.token.expiry.check.interval.ms`.
+    /// Removes expired tokens. The check runs once the brokers have confirmed the time to a newly active controller,
+    /// and then every `delegation.token.expiry.check.interval.ms`.
     pub(crate) fn remove_expired_tokens(&mut self, draft: &mut Draft, now: Now) {
         let interval = self.settings.tokens.expiry_check_interval;
-        if self.tokens_checked.is_some_and(|checked| now.instant < checked.instant + interval) {
+        if self.cluster_time.is_none()
+            || self.tokens_checked.is_some_and(|checked| now.instant < checked.instant + interval)
+        {
             return;
         }
         let wall = without_jump_since(self.tokens_checked.unwrap_or(now), now);

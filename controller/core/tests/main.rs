@@ -10,6 +10,8 @@ mod api;
 mod balance;
 #[path = "main/campaign.rs"]
 mod campaign;
+#[path = "main/clocks.rs"]
+mod clocks;
 #[path = "main/cluster.rs"]
 mod cluster;
 #[path = "main/configs.rs"]

@@ -303,7 +303,7 @@ impl DeciderTask {
         leadership: &mut Leadership,
         decide: impl FnOnce(&mut Decider, &mut Context<'_>) -> R,
     ) -> R {
-        let now = self.world.now();
+        let now = leadership.decider.corrected(self.world.now());
         let next_offset = leadership.next_offset;
         let mut context = Context { now, next_offset, rng: &mut self.rng, access: Access::default() };
         self.node.decisions.begin();
@@ -314,6 +314,11 @@ impl DeciderTask {
 
     async fn tick(&mut self, leadership: &mut Leadership) -> Result<(), FatalError> {
         let start = self.world.instant();
+        let own = self.world.now();
+        let corrected = leadership.decider.corrected(own);
+        if corrected != own {
+            self.world.report_wrong_clock(corrected.wall);
+        }
         leadership.decider.excuse_waiting_brokers(leadership.applied, start);
         let called_at = Instant(self.node.called_at.load(Ordering::Relaxed));
         leadership.decider.set_called_at((!self.node.roster.is_alone()).then_some(called_at));

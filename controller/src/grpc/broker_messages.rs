@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use odradek_common::config::LogManagerConfig;
+use odradek_common::time::Timestamp;
 use odradek_common::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, TopicIdPartition, Uuid,
 };
@@ -97,6 +98,7 @@ pub(super) fn heartbeat(request: &proto::LivenessRequest) -> Result<Heartbeat, S
             checks_last_replicas: request.checks_last_replicas,
             whole_last_replicas: request.whole_last_replicas.iter().map(marked_replica).collect::<Result<_, _>>()?,
         },
+        clock: request.clock_ms.map(Timestamp),
         reconnect_time: Duration::from_millis(request.reconnect_ms.into()),
         next_heartbeat: (request.next_heartbeat_ms > 0)
             .then(|| Duration::from_millis(request.next_heartbeat_ms.into())),
@@ -121,6 +123,7 @@ pub(super) fn liveness_response(reply: Result<HeartbeatReply, ApiError>, applied
             should_shut_down: reply.should_shut_down,
             metadata_offset: applied,
             handover: None,
+            cluster_time_ms: reply.cluster_time.map(|time| time.0),
         },
         Err(error) => proto::LivenessResponse {
             error_code: i32::from(error.code.code()),

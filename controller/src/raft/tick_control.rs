@@ -16,7 +16,8 @@ use std::time::Duration;
 use odradek_common::time::Instant;
 use odradek_controller_core::campaign::CampaignTimer;
 use odradek_node::diagnostics::standstill::{STANDSTILL, WorkProgress, WorkWatcher, WorkerProbe};
-use odradek_node::{World, log};
+use odradek_node::problems::ProblemKind;
+use odradek_node::{World, report_problem};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
@@ -61,6 +62,7 @@ impl LeaderContact {
 /// Detects a stalled process: the decider's worker threads do not run, one decision does not end, or the Raft log's writer
 /// is blocked on its disk.
 pub(super) struct StandstillWatcher {
+    world: World,
     workers: WorkerProbe,
     writes: WorkProgress,
     writer: WorkWatcher,
@@ -74,6 +76,7 @@ pub(super) struct StandstillWatcher {
 impl StandstillWatcher {
     pub fn new(world: &World, writes: WorkProgress, decisions: WorkProgress, dir: PathBuf) -> Self {
         Self {
+            world: world.clone(),
             workers: WorkerProbe::new(world),
             writes,
             writer: WorkWatcher::default(),
@@ -93,13 +96,13 @@ impl StandstillWatcher {
         if self.stands_still && !before {
             let part = if writer { "the writer of the Raft log" } else { "the decider's workers" };
             let limit = if writer || workers { STANDSTILL } else { DECISION_TIME_MAX };
-            tracing::error!(
-                event = "controller.stalled", ongoing = "", dir = %self.dir.display(),
+            report_problem!(
+                self.world, ERROR, ProblemKind::ControllerStalled, ongoing = "", [dir = %self.dir.display()],
                 remedy = "check the disk of this directory, and the load of the machine",
                 "{part} of this controller stalled for {limit:?}: it neither leads nor stands for election"
             );
         } else if before && !self.stands_still {
-            log::ended("controller.stalled", "", "this controller is no longer stalled");
+            self.world.problems.end(ProblemKind::ControllerStalled, "", "this controller is no longer stalled");
         }
         (self.stands_still, self.stands_still != before)
     }
@@ -221,7 +224,10 @@ mod tests {
         let at = |step| Instant(1) + Duration::from_millis(500) * step;
         decisions.begin();
         assert_eq!((0..30).find(|step| watcher.check(at(*step)).0), Some(20));
+        let reported = |watcher: &StandstillWatcher| watcher.world.problems.list(watcher.world.instant()).len();
+        assert_eq!(reported(&watcher), 1);
         decisions.end();
         assert_eq!(watcher.check(at(21)), (false, true));
+        assert_eq!(reported(&watcher), 0);
     }
 }

@@ -120,6 +120,11 @@ fn no_firewall_stalls_the_cluster() {
 }
 
 #[test]
+fn neither_a_cut_between_two_brokers_nor_a_slow_clock_stalls_the_cluster() {
+    play("cut-link");
+}
+
+#[test]
 fn no_node_that_half_works_stalls_the_cluster() {
     play("half-working-nodes");
 }

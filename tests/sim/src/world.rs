@@ -172,6 +172,7 @@ impl NodeWorld {
             fs: self.fs.clone(),
             dialers: Default::default(),
             problems: Arc::default(),
+            clock_correction: Arc::default(),
         }
     }
 }

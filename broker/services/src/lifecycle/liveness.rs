@@ -17,9 +17,10 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
+use odradek_broker_core::clock_check::{ClockCheck, ClockVerdict};
 use odradek_broker_core::peer_silence::{PeerId, PeerSilence};
 use odradek_common::config::HostPort;
-use odradek_common::time::Instant;
+use odradek_common::time::{Instant, Timestamp};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
 use odradek_metadata::Image;
 use odradek_node::diagnostics::standstill::{STANDSTILL, WorkerProbe};
@@ -130,6 +131,7 @@ impl Liveness {
             contacts: replicas.contacts.clone(),
             handovers: replicas.handovers.clone(),
             peers: PeerSilence::default(),
+            clock_check: ClockCheck::default(),
             interval: Duration::ZERO,
             published: cache.subscribe_published(),
             report: report.subscribe(),
@@ -219,6 +221,7 @@ struct LivenessStream {
     handovers: Arc<LeaderHandovers>,
     /// The unresponsive peers, as of the last check of `contacts`.
     peers: PeerSilence,
+    clock_check: ClockCheck,
     /// The time until the next heartbeat, as announced in the last one.
     interval: Duration,
     published: watch::Receiver<i64>,
@@ -396,6 +399,10 @@ impl LivenessStream {
                         continue;
                     }
 
+                    // A response that has waited through a pause of this process tells a time that is long past.
+                    if self.world.instant().saturating_since(heard_at) < SILENCE_MAX {
+                        self.check_clock(response.cluster_time_ms.map(Timestamp));
+                    }
                     heard_at = self.world.instant();
                     self.standbys.clear();
                     search = None;
@@ -455,6 +462,18 @@ impl LivenessStream {
                 }
                 sent_at = now;
                 has_changed = false;
+            }
+        }
+    }
+
+    fn check_clock(&mut self, cluster_time: Option<Timestamp>) {
+        let system = self.world.clock.now();
+        match self.clock_check.judge(system, cluster_time) {
+            ClockVerdict::Right => self.world.clock_correction.clear(),
+            ClockVerdict::Unknown => {}
+            ClockVerdict::Wrong(time) => {
+                self.world.clock_correction.set(system, time);
+                self.world.report_wrong_clock(time);
             }
         }
     }
@@ -537,6 +556,7 @@ impl LivenessStream {
             next_heartbeat_ms: u32::try_from(self.interval.as_millis()).unwrap_or(u32::MAX),
             reconnect_ms: self.opening_time.map_or(0, |time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX)),
             silent_peers: peers.map(|(id, epoch)| SilentPeer { broker_id: id.0, broker_epoch: epoch.0 }).collect(),
+            clock_ms: Some(self.world.clock.now().wall.0),
             can_hand_over: true,
             handed_over: 0,
         }

@@ -15,7 +15,7 @@ pub enum TroubleArea {
     Writes,
     /// A second process is trying to register with a running broker's ID.
     Twin,
-    /// The brokers differ in a config that belongs to the whole cluster.
+    /// The brokers differ in a config that belongs to the whole cluster, or a node's clock is set wrong.
     Config,
     /// The nodes are running, but the quorum or a transaction makes no progress.
     Stalled,
@@ -137,10 +137,12 @@ problem_kinds! {
         BrokerTwin: event = "broker.twin",
     }
     Some(TroubleArea::Config) => {
+        ClockDiffers: event = "clock.differs",
         ConfigDiffers: event = "config.differs",
         ConfigUnknown: event = "config.unknown",
     }
     Some(TroubleArea::Stalled) => {
+        ControllerStalled: event = "controller.stalled",
         QuorumNotCommitting: event = "quorum.not_committing",
         QuorumVoterBehind: event = "quorum.voter_behind",
         TransactionStalled: event = "transaction.stalled",

@@ -8,6 +8,7 @@
 //! threads, and the pauses of jobs on the blocking pool.
 
 mod backoff;
+mod cluster_time;
 mod lane_threads;
 mod lanes;
 mod names;
@@ -36,6 +37,7 @@ use crate::problems::NodeProblems;
 use crate::security::sasl::{Dialer, Dialers};
 
 pub use backoff::Backoff;
+pub use cluster_time::ClockCorrection;
 pub use lane_threads::DISK_STACK_BYTES;
 pub use lanes::{DiskJob, DiskThreads, DiskWork, Lane, Lanes, ReadyJob};
 pub(crate) use ports::stop_waiting_for_ports;
@@ -52,7 +54,9 @@ pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 #[derive(Clone)]
 pub struct World {
     pub net: Arc<dyn Net>,
+    /// The system's clocks. [`World::now`] and [`World::timestamp`] apply `clock_correction` to them.
     pub clock: Arc<dyn Clock>,
+    pub clock_correction: Arc<ClockCorrection>,
     pub entropy: Arc<dyn Entropy>,
     pub tasks: Arc<dyn Spawn>,
     pub disk: Arc<dyn DiskPool>,
@@ -218,7 +222,7 @@ impl World {
 
     /// Returns the `World` for a further node in this process, which has its own problems.
     pub fn for_another_node(&self) -> Self {
-        Self { problems: Arc::default(), ..self.clone() }
+        Self { problems: Arc::default(), clock_correction: Arc::default(), ..self.clone() }
     }
 
     /// Runs `check` once a second until the result is dropped. It must only read state and report problems, and must
@@ -240,7 +244,7 @@ impl World {
     }
 
     pub fn now(&self) -> Now {
-        self.clock.now()
+        self.clock_correction.apply(self.clock.now())
     }
 
     pub fn instant(&self) -> Instant {
@@ -248,7 +252,7 @@ impl World {
     }
 
     pub fn timestamp(&self) -> Timestamp {
-        self.clock.now().wall
+        self.now().wall
     }
 
     pub async fn sleep(&self, duration: Duration) {

@@ -34,6 +34,7 @@ pub(super) fn world(threads: DiskThreads, serving: Option<Arc<ServingThreads>>) 
         fs: Arc::new(RealFs),
         dialers: Default::default(),
         problems: Arc::default(),
+        clock_correction: Arc::default(),
     }
 }
 

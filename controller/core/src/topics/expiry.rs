@@ -1,8 +1,9 @@
 //! Purges deleted topics once the period in which they can be restored has passed.
 //!
 //! A topic is purged once this controller has known it as deleted for the whole period, by the monotonic clock. The
-//! wall clock only accounts for the time before that. A purge cannot be undone, so two readings of the wall clock
-//! must agree that the period is over: the current one, and the one from when the topic was first seen.
+//! wall clock only accounts for the time before that. A purge cannot be undone, so the brokers must have confirmed the
+//! time ([`crate::clock`]). All clocks can be wrong together, so two readings must also agree that the period is over:
+//! the current one, and the one from when the topic was first seen.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,7 +23,7 @@ const UNDELETE_MS: &str = "odradek.topic.undelete.ms";
 /// If the wall clock says that a deleted topic expired longer ago than this, the clock is assumed to be wrong.
 const OVERDUE_MAX: Duration = Duration::from_secs(30 * 86_400);
 
-/// How long a newly active controller waits before its wall clock can purge a topic, in case that clock is wrong.
+/// How long a newly active controller waits before its wall clock can purge a topic, in case all clocks are wrong.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(3_600);
 
 /// The maximum interval between two checks for expired deleted topics.
@@ -81,7 +82,9 @@ impl Decider {
             let first_seen = seen_before.get(&kept.order()).copied().unwrap_or(now);
             partitions += kept.topic.partitions().len();
             let period = undelete_period(kept, &self.overlay);
-            let is_due = partitions > KEPT_PARTITIONS_MAX || is_expired(kept, first_seen, period, now);
+            let is_due = partitions > KEPT_PARTITIONS_MAX
+                || now.instant.saturating_since(first_seen.instant) >= period
+                || self.cluster_time.is_some() && is_expired_by_wall_clock(kept, first_seen, period, now);
             if is_due && draft.records.len() < RECORDS_PER_REQUEST_MAX {
                 draft.push(Kind::PurgeTopic(PurgeTopicRecord { topic_id: kept.topic.id.0.to_vec() }));
             } else {
@@ -94,10 +97,10 @@ impl Decider {
     }
 }
 
-fn is_expired(kept: &KeptTopic, first_seen: Now, period: Duration, now: Now) -> bool {
+fn is_expired_by_wall_clock(kept: &KeptTopic, first_seen: Now, period: Duration, now: Now) -> bool {
     let known_for = now.instant.saturating_since(first_seen.instant);
     let wall = without_jump_since(first_seen, now);
     let age = u64::try_from(wall.0.saturating_sub(kept.deleted_at.0)).map(Duration::from_millis);
     let overdue = age.ok().and_then(|age| age.checked_sub(period));
-    known_for >= period || known_for >= CONFIRMATION_TIME && overdue.is_some_and(|overdue| overdue <= OVERDUE_MAX)
+    known_for >= CONFIRMATION_TIME && overdue.is_some_and(|overdue| overdue <= OVERDUE_MAX)
 }

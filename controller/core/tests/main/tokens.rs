@@ -12,6 +12,7 @@ use odradek_controller_core::{Context, Decider, Decision, ForwardedRequest, Sett
 use odradek_wire::{CreateDelegationTokenRequest, CreateDelegationTokenResponse, Decoder, Message};
 
 use crate::api::encoded;
+use crate::clocks::tick_with_clocks;
 use crate::cluster::{Cluster, settings};
 use crate::security::user;
 
@@ -139,6 +140,18 @@ fn expired_tokens_are_removed_at_intervals_and_by_a_new_leader() {
     create(&mut cluster, 1_000_000, NewToken::default()).expect("created");
     cluster.now = cluster.now + Duration::from_secs(60);
     assert_eq!(left_at(&mut cluster, 2_000_000), 1, "the jump of the clock does not count");
+}
+
+#[test]
+fn a_controller_that_becomes_active_with_a_wrong_clock_removes_no_token() {
+    let late = 3_600_000;
+    for (clocks, left) in [(&[][..], 1), (&[late], 1), (&[late, 0, 0], 1), (&[0, late, late], 0)] {
+        let (mut cluster, brokers) = Cluster::with_brokers(3);
+        cluster.change_leader(with_key());
+        create(&mut cluster, 0, NewToken::default()).expect("created");
+        tick_with_clocks(&mut cluster, late, &brokers, clocks);
+        assert_eq!(cluster.image.delegation_token_count(), left, "{clocks:?}");
+    }
 }
 
 #[test]

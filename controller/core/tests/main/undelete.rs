@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use odradek_common::time::{Now, Timestamp};
 use odradek_common::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition, TopicPartition,
 };
@@ -13,6 +12,7 @@ use odradek_controller_core::topics::{NewTopic, TopicRef, TopicRestoration, lost
 use odradek_controller_core::unclean_recovery::{LogEnd, LogReport, ReportLogs};
 
 use crate::alter_partition::set_isr;
+use crate::clocks::tick_with_clocks;
 use crate::cluster::{Broker, Cluster, code, settings};
 
 const DAY_MS: i64 = 86_400_000;
@@ -199,7 +199,7 @@ fn a_deleted_topic_expires_by_a_steady_clock_or_after_the_whole_period() {
     const HOUR_MS: i64 = DAY_MS / 24;
     let minute = Duration::from_secs(60);
     let hour = 60 * minute;
-    // The wall clock when a new controller first sees the topic, and after it has waited.
+    // The wall clock of all nodes when a new controller first sees the topic, and after it has waited.
     for (first_ms, wall_ms, waited, is_kept) in [
         (DAY_MS - HOUR_MS - 1, DAY_MS - 1, hour, true),
         (DAY_MS - HOUR_MS, DAY_MS, hour, false),
@@ -213,14 +213,25 @@ fn a_deleted_topic_expires_by_a_steady_clock_or_after_the_whole_period() {
         (0, -365 * DAY_MS, hour, true),
         (0, -365 * DAY_MS, 24 * hour, false),
     ] {
-        let (mut cluster, _, id) = deleted();
+        let (mut cluster, brokers, id) = deleted();
         for (pause, wall_ms) in [(Duration::ZERO, first_ms), (waited, wall_ms)] {
             cluster.now = cluster.now + pause;
-            cluster.run(|decider, context| {
-                context.now = Now { wall: Timestamp(wall_ms), ..context.now };
-                decider.tick(context)
-            });
+            tick_with_clocks(&mut cluster, wall_ms, &brokers, &[wall_ms; 4]);
         }
         assert_eq!(cluster.image.kept_topic(id).is_some(), is_kept, "from {first_ms} to {wall_ms} ms in {waited:?}");
+    }
+}
+
+#[test]
+fn a_controller_that_becomes_active_with_a_wrong_clock_purges_no_topic() {
+    let late = 10 * DAY_MS;
+    for (clocks, is_kept) in [(&[late, 0, 0, 0][..], true), (&[late, late], true), (&[0, late, late, late], false)] {
+        let (mut cluster, brokers, id) = deleted();
+        cluster.change_leader(settings(&[]));
+        for _ in 0..3 {
+            tick_with_clocks(&mut cluster, late, &brokers, clocks);
+            cluster.now = cluster.now + Duration::from_secs(3_600);
+        }
+        assert_eq!(cluster.image.kept_topic(id).is_some(), is_kept, "{clocks:?}");
     }
 }

@@ -54,8 +54,9 @@ fn a_witness_fences_a_broker_whose_heartbeat_is_half_a_second_late() {
 #[test]
 fn one_sign_alone_fences_nobody_early() {
     let (mut cluster, [one, two, three]) = busy_cluster();
-    // A slow disk, or a cut between brokers.
-    run(&mut cluster, 10_000, &[&two, &three, &one], Some(&one));
+    // A follower's slow disk.
+    run(&mut cluster, 10_000, &[&two, &three, &one], Some(&two));
+    assert_eq!(cluster.state("t"), "leader 1 isr [1,2,3]");
     // A cut between the broker and the controller.
     run(&mut cluster, 2_900, &[&two, &three], None);
     assert!(cluster.fenced().is_empty());
@@ -148,22 +149,36 @@ fn a_topic_with_one_replica_keeps_no_other_leadership_behind_a_silent_port() {
 }
 
 #[test]
-fn a_broker_that_alone_reports_several_healthy_peers_leaves_the_isrs() {
-    // Whom the first and the second broker report.
-    for (of_one, of_two, expected) in [
-        (&[2, 3][..], &[][..], "leader 2 isr [2,3]"),
-        (&[2], &[], "leader 1 isr [1,2,3]"),
-        (&[2, 3], &[3], "leader 1 isr [1,2,3]"),
-        (&[2, 3], &[1], "leader 1 isr [1,2,3]"),
-    ] {
+fn one_end_of_a_broken_link_gives_up_its_leaderships() {
+    let topics = ["t", "u", "v", "pair"];
+    let unchanged = ["leader 1 isr [1,2,3]", "leader 2 isr [2,3,1]", "leader 3 isr [3,1,2]", "leader 1 isr [1,2]"];
+    let without_one = ["leader 2 isr [2,3]", "leader 2 isr [2,3]", unchanged[2], unchanged[3]];
+    let all_without_one = [without_one[0], without_one[1], "leader 3 isr [3,2]", unchanged[3]];
+    let without_two = ["leader 1 isr [1,3]", "leader 3 isr [3,1]", unchanged[2], unchanged[3]];
+    // Whom each of the three brokers reports.
+    let rows: [([&[i32]; 3], _); 6] = [
+        ([&[2], &[1], &[]], without_two),
+        ([&[], &[1], &[]], without_one),
+        ([&[2, 3], &[], &[]], all_without_one),
+        ([&[2, 3], &[1], &[1]], all_without_one),
+        ([&[2, 3], &[3], &[]], unchanged),
+        ([&[2, 3], &[1, 3], &[1, 2]], unchanged),
+    ];
+    for (reports, expected) in rows {
         let (mut cluster, brokers) = busy_cluster();
-        for step in 0..55 {
-            assert!(step > 40 || cluster.state("t") == "leader 1 isr [1,2,3]", "changed after {step} steps");
+        cluster.create_on("u", &[2, 3, 1]);
+        cluster.create_on("v", &[3, 1, 2]);
+        // This ISR is at its minimum.
+        cluster.create_on("pair", &[1, 2]);
+        for step in 0..150 {
+            let states = topics.map(|topic| cluster.state(topic));
+            assert!(step > 40 || states == unchanged, "{reports:?}: {states:?} after {step} steps");
+            assert!(step < 55 || states == expected, "{reports:?}: {states:?} after {step} steps");
             cluster.now = cluster.now + STEP;
-            for (broker, reported) in brokers.iter().zip([of_one, of_two, &[]]) {
+            for (broker, reported) in brokers.iter().zip(reports) {
                 beat(&mut cluster, broker, brokers.iter().filter(|peer| reported.contains(&peer.id.0)));
             }
         }
-        assert_eq!(cluster.state("t"), expected, "{of_one:?} and {of_two:?}");
+        assert!(cluster.fenced().is_empty());
     }
 }

@@ -30,6 +30,7 @@ const ARROWS: &[(&str, Arrows)] = &[
         &[
             ("brokers", &[]),
             ("cleaning", &[]),
+            ("clock_check", &[]),
             ("cold_reader", &[]),
             ("deletion_clock", &[]),
             ("fetch_session", &[]),

@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 const HOUR_MS: u64 = 3_600_000;
 
 /// For a broker whose clock goes back, the records of producers are from the future. It refuses those that are an hour or
-/// more ahead for good, as Kafka does (`log.message.timestamp.after.max.ms`).
+/// more ahead (`log.message.timestamp.after.max.ms`), unless most brokers tell it the time, which not every mix ensures.
 const BACKWARD_MS_MAX: u64 = HOUR_MS - 300_000;
 
 /// Five percent, far more than the drift of any quartz.

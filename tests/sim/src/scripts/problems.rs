@@ -28,15 +28,19 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "stalled-transaction",
-        about: "a coordinator cannot reach a partition's leader, and both are healthy otherwise",
+        about: "a coordinator cannot reach a partition's leader, and no other replica can take over from either",
         controllers: 3,
         brokers: 3,
-        settings: &["transaction.state.log.num.partitions=1"],
+        settings: &[
+            "transaction.state.log.num.partitions=1",
+            "transaction.state.log.replication.factor=1",
+            "transaction.state.log.min.isr=1",
+        ],
         play: stalled_transaction,
     },
     Script {
         name: "slow-clock",
-        about: "a leader's clock is two hours behind, so that it refuses all records",
+        about: "a leader's clock is two hours behind, so that it refuses records until it has the cluster's time",
         controllers: 3,
         brokers: 3,
         settings: &[],
@@ -95,7 +99,6 @@ fn stalled_transaction(cluster: &mut Cluster<'_>) {
 
     let [from, to] = [coordinator, replicas[0]].map(broker);
     cluster.hold(&from, &to);
-    // The decision is appended at once, and committed when the ISR has shrunk. The client does not wait that long.
     let hosts = cluster.bootstrap();
     cluster.client(move |world| async move { drop(Client::new(world, hosts).end_transaction(&who, true).await) });
     until_reported(cluster, expected);
@@ -114,7 +117,11 @@ fn slow_clock(cluster: &mut Cluster<'_>) {
             Ok(offset) => panic!("a record from the future is accepted at offset {offset}"),
         }
     });
-    until_reported(cluster, &[("broker:1", ProblemKind::ProduceTimestampRefused)]);
+    until_reported(
+        cluster,
+        &[("broker:1", ProblemKind::ClockDiffers), ("broker:1", ProblemKind::ProduceTimestampRefused)],
+    );
+    send(cluster, TOPIC, -1, 1);
     cluster.skew(&broker(1), 0);
 }
 

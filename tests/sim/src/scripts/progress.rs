@@ -26,6 +26,7 @@ const fn script(name: &'static str, about: &'static str, play: fn(&mut Cluster<'
 pub(super) const SCRIPTS: &[Script] = &[
     script("half-working-nodes", "one node at a time half works, or its name leads to another one", half_working_nodes),
     script("firewalls", "a firewall blocks some links, or covers a broker and the active controller", firewalls),
+    script("cut-link", "two brokers cannot reach each other, and then one's clock is hours behind", cut_link),
     script("failing-nodes", "one node at a time dies, freezes, is cut off or has a full disk", failing_nodes),
     script("any-single-fault", "the seed draws faults of one node or link, and their victims", any_single_fault),
 ];
@@ -39,8 +40,6 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_PAUSE: Duration = Duration::from_millis(300);
 
 const DRAWN_FAULTS: usize = 5;
-/// None of them cuts only the link between two brokers. Neither of those is then the faulty one, and as in Kafka, writes
-/// wait for `replica.lag.time.max.ms`.
 const SINGLE_FAULTS: &[Fault] = &[
     Fault::KillBroker,
     Fault::KillController,
@@ -56,6 +55,9 @@ const SINGLE_FAULTS: &[Fault] = &[
     Fault::LonelyController,
     Fault::PartBrokerAndController,
     Fault::PartControllers,
+    Fault::PartBrokers,
+    Fault::PartOneWay,
+    Fault::HoldMessages,
     Fault::FullDisk,
     Fault::FailedReads,
     Fault::FailedWrites,
@@ -102,6 +104,18 @@ fn firewalls(cluster: &mut Cluster<'_>) {
         cluster.run_for(Duration::from_secs(2));
         let leader = first_leader(cluster);
         apply(cluster, Fault::ClosedPort, &leader, FAULT_TIME);
+    });
+}
+
+fn cut_link(cluster: &mut Cluster<'_>) {
+    under_probes(cluster, |cluster| {
+        let leader = first_leader(cluster);
+        apply(cluster, Fault::PartBrokers, &leader, FAULT_TIME * 3);
+
+        let leader = first_leader(cluster);
+        cluster.skew(&leader, -2 * 3_600_000);
+        cluster.run_for(FAULT_TIME);
+        cluster.skew(&leader, 0);
     });
 }
 
