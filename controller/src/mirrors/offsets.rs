@@ -13,7 +13,7 @@ use odradek_client::relay::{CoordinatorKey, LeaderAnswers, Relay, each, first_co
 use odradek_client::text::counted;
 use odradek_common::time::Instant;
 use odradek_common::{ApiError, ErrorCode, PartitionIndex, TopicId, TopicIdPartition};
-use odradek_metadata::mirrors::{Mirror, MirrorId, MirroredState};
+use odradek_metadata::mirrors::{Mirror, MirrorId, MirroredState, NamePatterns};
 use odradek_metadata::{Image, Topic};
 use odradek_wire::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
@@ -29,6 +29,8 @@ use super::source_groups::{GroupPosition, GroupPositions, SourceGroupReader, Sou
 
 /// How often unchanged offsets are committed again, because an operator may have deleted them in this cluster.
 const RESEND_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a round waits for records that a group has already consumed at the source. A mirror that keeps up needs less.
+const RECORDS_WAIT: Duration = Duration::from_millis(250);
 /// The first OffsetCommit version with topic IDs.
 const OFFSET_COMMIT: i16 = 10;
 const ALTER_SHARE_OFFSETS: i16 = 0;
@@ -40,8 +42,13 @@ const OFFSET_BYTES: usize = 330;
 /// The outcome of one round of copying group offsets from the source.
 #[derive(Clone, Default, Debug)]
 pub struct OffsetsReport {
-    /// The number of groups whose offsets follow the source's in at least one partition.
+    /// The topics and the groups that the round was about. It says nothing about others.
+    pub topics: BTreeSet<TopicId>,
+    pub patterns: NamePatterns,
+    /// The number of groups whose offsets follow the source's in at least one partition, and are clamped in none.
     pub group_count: usize,
+    /// For each group that was ahead of the copied records, the high watermarks to which its offsets were clamped.
+    pub clamped: BTreeMap<String, BTreeMap<TopicIdPartition, i64>>,
     /// The source's offsets that were not copied because the group consumes those partitions in this cluster, by group.
     pub kept: BTreeMap<String, GroupPositions>,
     /// Each problem's group, which is empty if it affects all groups, and its message.
@@ -92,10 +99,11 @@ impl OffsetCopier {
             return OffsetsReport::default();
         }
         let report = self.sync_topics(sides, mirror, &topics).await;
-        report.unwrap_or_else(|error| OffsetsReport {
+        let report = report.unwrap_or_else(|error| OffsetsReport {
             problems: vec![(String::new(), error.message)],
             ..Default::default()
-        })
+        });
+        OffsetsReport { topics: topics.iter().map(|topic| topic.id).collect(), patterns: mirror.groups.clone(), ..report }
     }
 
     async fn sync_topics(
@@ -117,8 +125,13 @@ impl OffsetCopier {
         self.groups.retain(|group, _| read.groups.contains_key(group) || unread.contains(group));
 
         sides.renew();
-        let ends =
+        let mut ends =
             list_offsets(&sides.local, if read.groups.is_empty() { &[] } else { topics }, OffsetQuery::LATEST).await;
+        if !clamped_groups(&read, &arrived_logs(&sides.local.image(), &ends), &BTreeMap::new()).is_empty() {
+            sides.world.sleep(RECORDS_WAIT).await;
+            sides.renew();
+            ends = list_offsets(&sides.local, topics, OffsetQuery::LATEST).await;
+        }
         Ok(self.copy(&sides.local, mirror.id, &read, &ends).await)
     }
 
@@ -160,14 +173,17 @@ impl OffsetCopier {
             }
         }
 
+        let clamped = clamped_groups(read, &logs, &kept);
         let followed = read.groups.iter().filter(|(name, group)| {
-            kept.get(*name).is_none_or(|kept| kept.len() < group.positions.len()) && !failures.contains_key(*name)
+            let is_copied = !failures.contains_key(*name) && !clamped.contains_key(*name);
+            is_copied && kept.get(*name).is_none_or(|kept| kept.len() < group.positions.len())
         });
         let group_count = followed.count();
         let failures = failures.iter().map(|(group, reason)| {
             (group.clone(), format!("the offsets of group {group} cannot be committed here: {reason}"))
         });
-        OffsetsReport { group_count, kept, problems: read.problems.iter().cloned().chain(failures).collect() }
+        let problems = read.problems.iter().cloned().chain(failures).collect();
+        OffsetsReport { group_count, clamped, kept, problems, ..Default::default() }
     }
 
     fn plan(
@@ -207,6 +223,24 @@ fn skipped_groups(read: &SourceGroups, logs: &BTreeMap<TopicIdPartition, Arrived
             .then(|| (name.clone(), format!("no leader has reported the end of {}", counted(count, "partition"))))
     });
     skipped.collect()
+}
+
+/// Returns [`OffsetsReport::clamped`]. Partitions in which a group has `kept` its own offsets do not count.
+fn clamped_groups(
+    read: &SourceGroups,
+    logs: &BTreeMap<TopicIdPartition, ArrivedLog>,
+    kept: &BTreeMap<String, GroupPositions>,
+) -> BTreeMap<String, BTreeMap<TopicIdPartition, i64>> {
+    let clamped = read.groups.iter().filter_map(|(name, group)| {
+        let copied = group.positions.iter().filter(|(at, _)| kept.get(name).is_none_or(|kept| !kept.contains_key(at)));
+        let ends = BTreeMap::from_iter(copied.filter_map(|(at, position)| {
+            let end = logs.get(at)?.high_watermark;
+            let furthest = position.finished.iter().map(|range| range.end).fold(position.offset, i64::max);
+            (furthest > end).then_some((*at, end))
+        }));
+        (!ends.is_empty()).then(|| (name.clone(), ends))
+    });
+    clamped.collect()
 }
 
 fn arrived_logs(image: &Image, ends: &LeaderAnswers<PartitionOffset>) -> BTreeMap<TopicIdPartition, ArrivedLog> {
@@ -356,6 +390,24 @@ mod tests {
                 log.fit(&GroupPosition { offset, leader_epoch, metadata: "note".into(), finished: Vec::new() });
             assert_eq!(((fitted.offset, fitted.leader_epoch), &*fitted.metadata), (expected, "note"));
         }
+    }
+
+    #[test]
+    fn a_group_is_clamped_if_it_has_consumed_records_that_have_not_arrived() {
+        let at = TopicIdPartition { topic_id: odradek_common::Uuid([1; 16]), partition: PartitionIndex(0) };
+        let mut read = SourceGroups::default();
+        for (name, offset, finished) in
+            [("ahead", 11, None), ("at the end", 10, None), ("local", 11, None), ("queue", 2, Some(8..11))]
+        {
+            let finished = Vec::from_iter(finished);
+            let position = GroupPosition { offset, leader_epoch: -1, metadata: "".into(), finished };
+            read.groups.entry(name.to_owned()).or_default().positions.insert(at, position);
+        }
+
+        let logs = BTreeMap::from([(at, ArrivedLog { high_watermark: 10, leader_epoch: 0 })]);
+        let kept = BTreeMap::from([("local".to_owned(), read.groups["local"].positions.clone())]);
+        let expected = ["ahead", "queue"].map(|name| (name.to_owned(), BTreeMap::from([(at, 10)])));
+        assert_eq!(clamped_groups(&read, &logs, &kept), expected.into());
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use odradek_client::text::{counted, some_of, units};
-use odradek_common::PartitionIndex;
+use odradek_common::{PartitionIndex, TopicIdPartition};
 use odradek_metadata::mirrors::{Mirror, MirrorId, MirrorStop, MirrorStopKind, MirroredState, MirroredTopic};
 use odradek_metadata::{Image, Topic};
 use odradek_proto::admin::{MirrorListing, MirrorRemark, MirrorState, MirroredPartitionStatus, MirroredTopicStatus};
@@ -18,7 +18,8 @@ use super::offsets::OffsetsReport;
 use super::remarks::{MirrorRemarks, on_group, on_topic, remark};
 use super::reports::PartitionReports;
 
-const FIRST_READING_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a status waits for a round of the mirror's task that it cannot do without.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// A mirror whose lag reaches this is reported as having a problem.
 const LAG_MS_MAX: i64 = 60_000;
 /// A transient partition error is reported only after this long, which is more than a leader election at the source or
@@ -46,7 +47,21 @@ impl MirrorKnowledge {
     }
 
     fn lacks_offsets(&self, image: &Image, mirror: &Mirror) -> bool {
-        self.offsets.is_none() && !mirror.groups.is_empty() && is_copying(image, mirror.id)
+        let report = self.offsets.as_ref().filter(|report| report.patterns == mirror.groups);
+        let mut copied = image.topics_of_mirror(mirror.id).filter(|(topic, _)| image.running_mirror_of(topic).is_some());
+        !mirror.groups.is_empty() && copied.any(|(topic, _)| report.is_none_or(|it| !it.topics.contains(&topic.id)))
+    }
+
+    /// Returns the groups whose offsets were clamped in a partition that has caught up since. No lag shows that they
+    /// are behind.
+    fn overtaken_groups(&self, image: &Image, reports: &PartitionReports) -> Vec<String> {
+        let is_overtaken = |(at, offset): (&TopicIdPartition, &i64)| {
+            let topic = image.topic(at.topic_id).filter(|topic| image.running_mirror_of(topic).is_some());
+            let report = topic.and_then(|topic| reports.of(topic, at.partition));
+            report.is_some_and(|report| report.lag_records == Some(0) && report.high_watermark > *offset)
+        };
+        let clamped = self.offsets.iter().flat_map(|offsets| &offsets.clamped);
+        clamped.filter(|(_, ends)| ends.iter().any(is_overtaken)).map(|(group, _)| group.clone()).collect()
     }
 }
 
@@ -64,16 +79,19 @@ pub struct MirrorStatus {
 }
 
 impl MirrorManager {
-    /// Returns a mirror's status, with fresh reports from this cluster's brokers. If the mirror has just started, first
-    /// waits briefly for it to read its source and the offsets there.
+    /// Returns a mirror's status, with fresh reports from this cluster's brokers. If the mirror has just started or
+    /// caught up, first waits briefly for it to read its source and the offsets there.
     pub async fn status(&self, mirror: &Mirror) -> MirrorStatus {
         let memory = self.memory(mirror.id);
         let mut local = self.local();
-        local.renew(FIRST_READING_TIMEOUT);
+        local.renew(ROUND_TIMEOUT);
         while mirror.is_running() && memory.knowledge.lock().is_pending(&self.image(), mirror) && local.has_time() {
             local.pause().await;
         }
         let reports = PartitionReports::read(&local, mirror.id).await;
+        while !memory.knowledge.lock().overtaken_groups(&self.image(), &reports).is_empty() && local.has_time() {
+            local.pause().await;
+        }
         self.judge(mirror, &reports)
     }
 
@@ -123,6 +141,10 @@ impl MirrorJudge<'_> {
         if knowledge.source.is_some() && knowledge.lacks_offsets(image, mirror) {
             self.remarks.problems.push(remark("unknown", "the offsets of groups have not been copied yet", ""));
         }
+        self.remarks.problems.extend(knowledge.overtaken_groups(image, self.reports).iter().map(|group| {
+            let message = format!("the offsets of group {group} have not caught up with the records yet");
+            on_group(group, remark("offsets", message, ""))
+        }));
         self.add_knowledge(knowledge);
 
         let MirrorRemarks { mut problems, notes } = self.remarks;

@@ -97,6 +97,10 @@ impl MirrorTask {
                 let report = self.memory.copier.lock().await.sync(&mut sides, &mirror).await;
                 self.memory.knowledge.lock().offsets = Some(report);
             } else {
+                // The last report will be out of date when the mirror is resumed.
+                if let Some(report) = &mut self.memory.knowledge.lock().offsets {
+                    report.topics.clear();
+                }
                 self.await_image(|image| is_copying(image, mirror.id)).await;
                 began = None;
             }

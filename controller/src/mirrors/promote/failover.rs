@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use odradek_client::relay::records::OffsetQuery;
-use odradek_common::TopicPartition;
+use odradek_common::{TopicIdPartition, TopicPartition};
 use odradek_controller_core::mirrors::readiness::{CopyDifference, PromotionObstacle};
 use odradek_proto::broker::MirrorPartitionReport;
 
@@ -61,8 +61,16 @@ impl MirrorPromoter {
             warnings.add("offsets", message.to_owned());
         }
         let known = self.manager.memory(self.mirror.id).knowledge.lock().offsets.clone().unwrap_or_default();
-        for (group, kept) in &copied.as_ref().unwrap_or(&known).kept {
-            if kept.keys().any(|at| topics.iter().any(|topic| topic.id == at.topic_id)) {
+        let offsets = copied.as_ref().unwrap_or(&known);
+        let is_selected = |at: &TopicIdPartition| topics.iter().any(|topic| topic.id == at.topic_id);
+        for (group, ends) in &offsets.clamped {
+            if ends.keys().any(is_selected) {
+                let message = format!("group {group} was ahead of the copy, so it may receive records again");
+                warnings.add_on_group("offsets", group, message);
+            }
+        }
+        for (group, kept) in &offsets.kept {
+            if kept.keys().any(is_selected) {
                 let message = format!("group {group} has consumed in this cluster, and keeps its own offsets");
                 warnings.add_on_group("local_group", group, message);
             }

@@ -69,6 +69,38 @@ fn verified(cluster: &Cluster, arguments: &str) -> Result<Value> {
 }
 
 #[test]
+fn a_group_counts_as_copied_only_when_its_offset_is_the_sources() {
+    with_clusters(small(1), small(1), |source, target| {
+        let cli = target.cli();
+        source.client().create_topic(&NewTopic::new(TOPIC, 1, 1))?;
+        // The first batch holds the throttled mirror up.
+        (0..2).try_for_each(|_| source.client().produce(TOPIC, 0, &[vec![b'x'; 990_000]]).map(drop))?;
+        commit(source, "g", 1, 2)?;
+        create(target, source.bootstrap(), "orders --throttle 10KiB/s")?;
+        await_committed(target, "g", 1)?;
+        await_status(target, "(0 copied)")?;
+        wait_for("a warning", LIMIT, || cli.says("mirror failover m", 0, "group g was ahead of the copy").map(Some))?;
+
+        let await_all_clear = |extent: &str| {
+            let words = format!("({extent}); 0 records and");
+            wait_for("an all-clear", LIMIT, || cli.says("mirror status m", 0, &words).map(Some))
+        };
+        cli.ok("mirror throttle m off")?;
+        await_all_clear("1 partition")?;
+        ensure_eq!(committed(target, "g")?, [2]);
+
+        // The last round of offsets says nothing about a topic that is added later.
+        source.client().create_topic(&NewTopic::new("later", 1, 1))?;
+        source.client().produce("later", 0, &vec![b"value".to_vec(); 3])?;
+        source.cli().ok("group reset-offsets g --topic later --to-offset 2 --execute")?;
+        cli.ok("mirror alter m --topics orders,later")?;
+        await_all_clear("2 partitions")?;
+        ensure_eq!(committed(target, "g")?, [2, 2]);
+        cli.says("mirror status m", 0, "(1 copied)")
+    });
+}
+
+#[test]
 fn a_promotion_waits_for_writers_and_brings_the_last_offsets() {
     with_clusters(small(1), small(1), |source, target| {
         let cli = target.cli();
