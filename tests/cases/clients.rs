@@ -15,5 +15,5 @@ mod librdkafka;
 mod old_clients;
 mod python;
 mod registry;
-mod rereading;
+pub mod rereading;
 mod share_workers;

@@ -14,7 +14,7 @@ mod lag;
 
 use odradek_common::{LeaderEpoch, Offset};
 
-pub use self::batches::{BatchFault, BatchLimits, UsableBatches, is_same_conversion, usable_batches};
+pub use self::batches::{BatchFault, BatchLimits, UsableBatches, is_same_conversion, is_same_original, usable_batches};
 pub use self::deletions::{DeletionWatch, first_compacted, lacks_marker};
 pub use self::lag::MirrorLag;
 use crate::partition::EpochEnd;

@@ -247,6 +247,7 @@ impl Api {
             replica,
             reader,
             any_replica,
+            wants_empty_batches: own::field(&request.unknown_tagged_fields, own::EMPTY_BATCHES).is_some(),
             client_rack,
             wait_max: Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0)),
             bytes_min: u64::try_from(request.min_bytes).unwrap_or(0).min(bytes_max as u64),

@@ -121,8 +121,15 @@ impl ChunkFile {
 
     /// Returns the byte range to fetch, starting at the first non-empty batch that reaches offset `from`, or `None` if
     /// the chunk has no such batch. The range has at most `bytes_max` bytes, except that `min_one` includes a larger
-    /// first batch. It ends before a batch that consumers do not receive (`empty_batches`).
-    pub fn locate(&self, from: Offset, bytes_max: usize, min_one: bool) -> Result<Option<Range<u64>>, ChunkError> {
+    /// first batch. It ends before a batch that consumers do not receive (`empty_batches`). `with_empty` treats empty
+    /// batches like any other.
+    pub fn locate(
+        &self,
+        from: Offset,
+        bytes_max: usize,
+        min_one: bool,
+        with_empty: bool,
+    ) -> Result<Option<Range<u64>>, ChunkError> {
         let found = self.visit_from(from, |position, header| {
             let bytes = if header.size <= bytes_max {
                 bytes_max as u64
@@ -131,8 +138,11 @@ impl ChunkFile {
             } else {
                 0
             };
-            let end = self.hidden.visible_end(position..self.bytes.min(position.saturating_add(bytes)));
-            Ok((header.record_count > 0).then_some(position..end))
+            let range = position..self.bytes.min(position.saturating_add(bytes));
+            if with_empty {
+                return Ok(Some(range));
+            }
+            Ok((header.record_count > 0).then(|| position..self.hidden.visible_end(range)))
         })?;
         if let Some(range) = &found {
             self.verify(range.clone())?;

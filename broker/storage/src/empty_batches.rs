@@ -15,7 +15,6 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use odradek_common::fs::File;
-use odradek_common::time::Timestamp;
 use odradek_common::{LeaderEpoch, ProducerEpoch, ProducerId};
 use odradek_records::{BatchAttributes, BatchHeader, rewrite};
 
@@ -52,11 +51,6 @@ impl HiddenBatches {
     pub fn visible_end(&self, bytes: Range<u64>) -> u64 {
         self.positions.range(bytes.start + 1..).next().map_or(bytes.end, |position| bytes.end.min(*position))
     }
-}
-
-/// Returns true if an empty batch replaces lost records. One that compaction has emptied keeps its largest timestamp.
-pub(crate) fn stands_for_lost_records(header: &BatchHeader) -> bool {
-    header.max_timestamp == Timestamp::NONE && !header.has_producer()
 }
 
 /// One empty batch in memory. A consumer receives it if no records follow its position, so that the position still

@@ -229,6 +229,12 @@ impl BatchHeader {
         self.producer_id.0 >= 0
     }
 
+    /// Returns true if this is an empty batch that replaces lost records. One that compaction has emptied keeps its
+    /// largest timestamp.
+    pub fn stands_for_lost_records(&self) -> bool {
+        self.record_count == 0 && self.max_timestamp == Timestamp::NONE && !self.has_producer()
+    }
+
     /// Returns the sequence number of the last record, or -1 if the batch has none. Sequence numbers wrap from
     /// `i32::MAX` to 0.
     pub fn last_sequence(&self) -> i32 {

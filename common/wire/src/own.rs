@@ -144,6 +144,9 @@ pub const MIRROR_COMMIT: u32 = 10_051;
 /// An empty tag in an offset commit record of `__consumer_offsets`, which marks it as committed by a mirror rather than
 /// by a client.
 pub const OFFSET_MIRRORED: u32 = 10_052;
+/// An empty tag in a consumer's Fetch that requests the empty batches too, which are otherwise left out. They tell of
+/// lost records and of removed transaction markers.
+pub const EMPTY_BATCHES: u32 = 10_053;
 /// A tag in a partition of a Fetch response to a follower, with a compaction horizon. If the records skip offsets
 /// before it, compaction on the leader may have dropped a tombstone, a transaction marker or the start of a leader
 /// epoch that the follower needs.
@@ -215,6 +218,11 @@ pub const NOT_KNOWN: i64 = -3;
 /// Returns the data of the field with this `tag`, if present.
 pub fn field(fields: &[RawTaggedField], tag: u32) -> Option<&Bytes> {
     fields.iter().find(|field| field.tag == tag).map(|field| &field.data)
+}
+
+/// Returns the fields that request [`EMPTY_BATCHES`] in a Fetch. Before version 12, it can have none.
+pub fn empty_batches_fields(fetch_version: i16) -> Vec<RawTaggedField> {
+    Vec::from_iter((fetch_version >= 12).then(|| numbers_field(EMPTY_BATCHES, [])))
 }
 
 /// Creates a tagged field that holds `numbers` as big-endian `i64`.

@@ -20,7 +20,7 @@ use odradek_tests::{Cluster, Spec, ensure_eq, go, java, real, wait_for};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
 const LIMIT: Duration = Duration::from_secs(120);
-const TOPIC: &str = "aged";
+pub const TOPIC: &str = "aged";
 const OFFSETS: &str = "__consumer_offsets";
 /// The key and the value of the records that close segments for the cleaner.
 const FILLER: &str = "filler";
@@ -106,7 +106,7 @@ fn segments(cluster: &Cluster, broker: i32) -> anyhow::Result<Vec<PathBuf>> {
     Ok(paths.filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect())
 }
 
-fn empty_batches(cluster: &Cluster) -> anyhow::Result<Vec<BatchHeader>> {
+pub fn empty_batches(cluster: &Cluster) -> anyhow::Result<Vec<BatchHeader>> {
     let mut headers = Vec::new();
     for path in segments(cluster, cluster.client().leader(TOPIC, 0)?.0)? {
         let bytes = fs::read(path)?;
@@ -117,7 +117,7 @@ fn empty_batches(cluster: &Cluster) -> anyhow::Result<Vec<BatchHeader>> {
 }
 
 /// A compacted log whose leader epochs began with a commit marker, an abort marker and two replaced records, all long gone.
-fn age_topic(cluster: &Cluster) -> anyhow::Result<Vec<&'static str>> {
+pub fn age_topic(cluster: &Cluster) -> anyhow::Result<Vec<&'static str>> {
     cluster.client().create_topic(&NewTopic::assigned(TOPIC, &[&[1, 2]]))?;
     let producer: BaseProducer = real::config(cluster.bootstrap()).set("transactional.id", "writer").create()?;
     producer.init_transactions(LIMIT)?;
@@ -160,7 +160,7 @@ fn age_topic(cluster: &Cluster) -> anyhow::Result<Vec<&'static str>> {
 
 /// A log that has lost records of two consecutive leader epochs, and its last record. The broker replaces them as it does after
 /// `odradek loss give-up`.
-fn lose_records(cluster: &Cluster) -> anyhow::Result<Vec<&'static str>> {
+pub fn lose_records(cluster: &Cluster) -> anyhow::Result<Vec<&'static str>> {
     cluster.client().create_topic(&NewTopic::assigned(TOPIC, &[&[1]]))?;
     let broker = cluster.broker(1);
     for values in [&["first", "second", "lost"][..], &["lost", "third", "last", "lost"]] {

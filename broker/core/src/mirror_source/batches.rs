@@ -129,6 +129,14 @@ fn position_error(header: &BatchHeader, next: Offset, limits: BatchLimits) -> Op
         .then(|| format!("the batch claims leader epoch {}, and its leader has {leader_epoch}", header.leader_epoch))
 }
 
+/// Like [`is_same_history`], for a batch that was `found` by a consumer's fetch. That shows an emptied marker at the end
+/// of a log as a batch of no producer.
+pub fn is_same_original(copied: &BatchHeader, found: &BatchHeader) -> bool {
+    let place = |it: &BatchHeader| (it.base_offset, it.last_offset_delta, it.leader_epoch);
+    let is_emptied_marker = copied.attributes.is_control() && found.record_count == 0 && !found.has_producer();
+    is_emptied_marker && place(found) == place(copied) || is_same_history(copied, found)
+}
+
 /// Like [`is_same_history`], for a `found` batch that was converted from an old message format. Compaction changes the
 /// offset range of such a message, so only batches with equal ranges are compared.
 pub fn is_same_conversion(copied: &BatchHeader, found: &BatchHeader) -> bool {
@@ -138,7 +146,8 @@ pub fn is_same_conversion(copied: &BatchHeader, found: &BatchHeader) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use odradek_records::HEADER_BYTES;
+    use odradek_common::{ProducerEpoch, ProducerId};
+    use odradek_records::{EndTxnMarker, HEADER_BYTES};
 
     use super::*;
 
@@ -202,6 +211,16 @@ mod tests {
         check(BatchHeader { crc: 1, base_offset: Offset(15), ..copied }, true);
         check(BatchHeader { crc: 1, ..copied }, false);
         check(BatchHeader { crc: 1, record_count: 6, last_offset_delta: 5, ..copied }, false);
+    }
+
+    #[test]
+    fn an_emptied_marker_is_recognised_without_its_producer() {
+        let marker = EndTxnMarker { is_commit: true, coordinator_epoch: 0 };
+        let copied = BatchHeader::parse(&marker.batch(ProducerId(7), ProducerEpoch(0), Timestamp(1))).unwrap();
+        let found = BatchHeader { crc: 1, record_count: 0, producer_id: ProducerId(-1), ..copied };
+        assert!(is_same_original(&copied, &found));
+        assert!(!is_same_original(&copied, &BatchHeader { record_count: 1, ..found }));
+        assert!(!is_same_original(&copied, &BatchHeader { leader_epoch: LeaderEpoch(9), ..found }));
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub struct FetchParams {
     pub reader: Reader,
     /// Whether a follower may serve this fetch (KIP-392). Fetches by followers are served only by leaders.
     pub any_replica: bool,
+    /// True for a consumer that receives the empty batches too, as followers do.
+    pub wants_empty_batches: bool,
     /// The client's rack, if the leader may redirect it to a nearer replica.
     pub client_rack: Option<Arc<ClientRack>>,
     pub wait_max: Duration,
@@ -43,6 +45,7 @@ impl FetchParams {
             replica: None,
             reader,
             any_replica: false,
+            wants_empty_batches: false,
             client_rack: None,
             wait_max: Duration::ZERO,
             bytes_min: 0,

@@ -408,6 +408,7 @@ pub fn params(wait_ms: u64, bytes_min: u64) -> FetchParams {
         replica: None,
         reader: Reader::Client(Isolation::ReadUncommitted),
         any_replica: false,
+        wants_empty_batches: false,
         client_rack: None,
         wait_max: Duration::from_millis(wait_ms),
         bytes_min,

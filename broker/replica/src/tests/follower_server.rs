@@ -179,6 +179,7 @@ async fn serve_fetch(server: &FollowerServer, connection: u64, request: FetchReq
         replica: Some((BrokerId(state.replica_id), BrokerEpoch(state.replica_epoch))),
         reader: Reader::Follower,
         any_replica: false,
+        wants_empty_batches: false,
         client_rack: None,
         wait_max: Duration::from_millis(request.max_wait_ms as u64),
         bytes_min: request.min_bytes as u64,

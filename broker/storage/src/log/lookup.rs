@@ -10,7 +10,7 @@ use odradek_common::fs::File;
 use odradek_records::{BatchHeader, HEADER_BYTES};
 use parking_lot::Mutex;
 
-use crate::empty_batches::{ClosingBatch, stands_for_lost_records};
+use crate::empty_batches::ClosingBatch;
 use crate::error::LogError;
 use crate::log::Log;
 use crate::log::damage::{first_marked, marked_error};
@@ -145,7 +145,7 @@ impl Log {
             Ok(ReadSlice {
                 len: HEADER_BYTES,
                 closing_batch: Some(Arc::new(ClosingBatch::new(last))),
-                closes_lost_records: stands_for_lost_records(&last),
+                closes_lost_records: last.stands_for_lost_records(),
                 ..slice
             })
         })

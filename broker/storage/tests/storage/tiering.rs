@@ -76,7 +76,7 @@ fn a_chunk_finds_offsets_and_times_and_keeps_the_limits_of_a_fetch() {
     let (export, mut bytes) = export(&log, 0, 1 << 20).expect("exported");
     let size = bytes.len() as u64 / 500;
     let chunk = chunk_file(&home, &bytes, &export.chunks[0]).expect("intact");
-    let locate = |from, bytes_max, min_one| chunk.locate(Offset(from), bytes_max, min_one).expect("readable");
+    let locate = |from, bytes_max, min_one| chunk.locate(Offset(from), bytes_max, min_one, false).expect("readable");
     assert_eq!(locate(400, 1_000, false), Some(400 * size..400 * size + 1_000));
     assert_eq!(locate(400, 1, true), Some(400 * size..401 * size));
     assert_eq!(locate(400, 1, false), Some(400 * size..400 * size));
@@ -91,8 +91,8 @@ fn a_chunk_finds_offsets_and_times_and_keeps_the_limits_of_a_fetch() {
     for position in 300 * size..300 * size + HEADER_BYTES as u64 {
         let intact = bytes[position as usize];
         chunk.file.write_all_at(&[IoSlice::new(&[intact ^ 1])], position).expect("written");
-        assert!(matches!(chunk.locate(Offset(300), 1, true), Err(ChunkError::Io(_))), "byte {position}");
-        assert!(chunk.locate(Offset(0), usize::MAX, true).is_err() && chunk.batches_from(Offset(0)).is_err());
+        assert!(matches!(chunk.locate(Offset(300), 1, true, false), Err(ChunkError::Io(_))), "byte {position}");
+        assert!(chunk.locate(Offset(0), usize::MAX, true, false).is_err() && chunk.batches_from(Offset(0)).is_err());
         assert!(chunk.first_since(Offset(11), Timestamp(NOW.0 + 300)).is_err());
         chunk.file.write_all_at(&[IoSlice::new(&[intact])], position).expect("written");
     }
@@ -181,7 +181,11 @@ fn a_read_of_a_chunk_ends_before_an_emptied_marker_and_continues_after_it() {
     let entry = ChunkEntry { bytes: bytes.len() as u32, crc: crc32c(&bytes), ..export.chunks[0] };
 
     let chunk = chunk_file(&home, &bytes, &entry).expect("intact");
-    let locate = |from| chunk.locate(Offset(from), usize::MAX, true).expect("readable");
+    let locate = |from| chunk.locate(Offset(from), usize::MAX, true, false).expect("readable");
     assert_eq!(locate(0), Some(0..2 * size as u64));
     assert_eq!(locate(2), Some((2 * size + HEADER_BYTES) as u64..bytes.len() as u64));
+    for from in [0, 2] {
+        let for_mirror = chunk.locate(Offset(from), usize::MAX, true, true).expect("readable");
+        assert_eq!(for_mirror, Some(from as u64 * size as u64..bytes.len() as u64));
+    }
 }

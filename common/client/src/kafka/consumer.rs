@@ -15,7 +15,7 @@ use odradek_node::Backoff;
 use odradek_records::{Batch, Codec, Record};
 use odradek_wire::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use odradek_wire::fetch_response::{FetchResponse, PartitionData};
-use odradek_wire::{Str, Uuid};
+use odradek_wire::{ApiKey, Str, Uuid, own};
 
 use super::continuity::{self, Continuity};
 use super::leaders::{EARLIEST, LATEST};
@@ -282,6 +282,9 @@ impl Consumer {
                 max_bytes: self.limits.bytes_max,
                 session_epoch: -1,
                 topics: vec![topic],
+                unknown_tagged_fields: own::empty_batches_fields(
+                    broker.version(ApiKey::Fetch, FETCH.0, FETCH.1).unwrap_or(FETCH.0),
+                ),
                 ..Default::default()
             };
 
@@ -325,10 +328,10 @@ impl Consumer {
         };
 
         // Brokers replace records that no replica has any more with an empty batch, so report those offsets as missing.
-        for header in batches.iter().map(|batch| batch.header).filter(|header| header.record_count == 0) {
+        // A mirror copies that batch. Compaction leaves one that looks the same if the records had no timestamps.
+        for header in batches.iter().map(|batch| batch.header).filter(|header| header.stands_for_lost_records()) {
             let offsets = header.base_offset.0.max(wanted.start)..header.next_offset().0.min(next);
-            if !offsets.is_empty() {
-                self.meets_corruption(partition, offsets.start).await;
+            if !offsets.is_empty() && self.has_compact_policy().await != Some(true) {
                 self.note_missing(partition, offsets);
             }
         }
@@ -379,7 +382,8 @@ impl Consumer {
             {
                 return self.recover(AttemptFailure::Refused(ErrorCode::KafkaStorageError)).await.map(|()| None);
             }
-            if self.note_missing(partition, from..gap.end.min(wanted.end)) {
+            if !*self.may_be_compacted.get_or_insert(true) {
+                self.note_missing(partition, from..gap.end.min(wanted.end));
                 from = gap.end;
             }
         }
@@ -389,24 +393,21 @@ impl Consumer {
     /// if the topic is known to allow compaction, which could explain them.
     async fn meets_corruption(&mut self, partition: i32, offset: i64) -> bool {
         if self.may_be_compacted.is_none() {
-            let policy = self.cluster.topic_config("cleanup.policy").await;
-            self.may_be_compacted = policy.map(|policy| policy.contains("compact"));
+            self.may_be_compacted = self.has_compact_policy().await;
         }
         // The leader's own check also knows whether the topic was compacted in the past, and needs no permission to
         // read configs.
         self.may_be_compacted != Some(true) && self.is_leader_corrupt(partition, &(offset..offset + 1)).await
     }
 
-    /// Reports offsets without records as missing, unless compaction may have removed them. Returns true if it reported
-    /// them.
-    fn note_missing(&mut self, partition: i32, offsets: Range<i64>) -> bool {
-        if *self.may_be_compacted.get_or_insert(true) {
-            return false;
-        }
+    async fn has_compact_policy(&mut self) -> Option<bool> {
+        Some(self.cluster.topic_config("cleanup.policy").await?.contains("compact"))
+    }
+
+    fn note_missing(&mut self, partition: i32, offsets: Range<i64>) {
         let topic = &self.cluster.topic;
         eprintln!("odradek: {topic}-{partition}: offsets {} to {} are missing", offsets.start, offsets.end - 1);
         self.missing_offsets += offsets.end.abs_diff(offsets.start);
-        true
     }
 
     /// Handles unreadable batches by preparing a retry if the leader confirms the corruption, since it will then be

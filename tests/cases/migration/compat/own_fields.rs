@@ -278,6 +278,10 @@ impl<'a> Conversation<'a> {
         self.list_offsets(EARLIEST_LOCAL, empty(own::START_PRODUCERS))?;
         self.list_offsets(EARLIEST, empty(own::LOG_END))?;
 
+        let unknown_tagged_fields = self.sent(own::empty_batches_fields(12));
+        let response = self.call(12, &wire::FetchRequest { unknown_tagged_fields, ..Default::default() })?;
+        self.received(&response.unknown_tagged_fields);
+
         // Broker 1 asks for one byte of the offsets 3 to 7, in leader epoch 0, which yields one batch.
         let topic_id = u128::from_be_bytes(self.topic_id.0);
         let query = [1, (topic_id >> 64) as i64, topic_id as i64, 0, 0, 3, 8, 1, 0];

@@ -11,6 +11,7 @@ use odradek_tests::{Client, Cluster, Spec, ensure_eq, http, wait_for};
 
 use super::kafka::SMALL_KAFKA;
 use super::{LIMIT, ServedLog, await_equal, await_status, create, small, with_clusters};
+use crate::clients::rereading;
 use crate::values;
 
 const TOPIC: &str = "orders";
@@ -35,6 +36,38 @@ fn await_copy(source: &Cluster, target: &Cluster) -> anyhow::Result<Vec<ServedLo
 
 fn produce(source: &Cluster, partition: i32) -> anyhow::Result<()> {
     source.client().produce(TOPIC, partition, &values("order", 5, 100)).map(drop)
+}
+
+#[test]
+fn a_copy_shows_which_records_its_source_has_lost() {
+    with_clusters(small(1), small(1), |source, target| {
+        rereading::lose_records(source)?;
+        create(target, source.bootstrap(), rereading::TOPIC)?;
+        await_equal(source.bootstrap(), target.bootstrap(), rereading::TOPIC)?;
+        ensure_eq!(rereading::empty_batches(target)?, rereading::empty_batches(source)?);
+        for cluster in [source, target] {
+            let consumed = cluster.cli().run(&format!("consume {} --from-beginning -e", rereading::TOPIC))?;
+            for words in ["offsets 2 to 2 are missing", "offsets 6 to 6 are missing", "no records at 3 offsets"] {
+                consumed.expect(1, words)?;
+            }
+        }
+        target.cli().says("mirror promote m --quiet-for 100ms --execute", 0, "promoted")
+    });
+}
+
+/// They prove that a marker is gone, if its transaction is open in the copy.
+#[test]
+fn a_mirror_receives_the_emptied_markers_of_its_source() {
+    with_clusters(small(2).set("log.cleaner.backoff.ms", 50), small(1), |source, target| {
+        let values = rereading::age_topic(source)?;
+        create(target, source.bootstrap(), rereading::TOPIC)?;
+        await_equal(source.bootstrap(), target.bootstrap(), rereading::TOPIC)?;
+        let empty = rereading::empty_batches(target)?;
+        ensure_eq!(empty.iter().filter(|header| header.attributes.is_control()).count(), 2);
+        let consumed = target.cli().ok(&format!("consume {} --from-beginning -e", rereading::TOPIC))?;
+        ensure!(values.iter().all(|value| consumed.contains(value)), "{consumed}");
+        Ok(())
+    });
 }
 
 #[test]

@@ -242,10 +242,10 @@ impl PartitionState {
         let failed = |error: LogError| PartitionError::new(error.code(), error.to_string());
         let found = match (params.waits_for_disk, params.reader) {
             (true, _) => log.read(entry.fetch_offset, bytes_max, bound, min_one).map(ReadOutcome::Slice),
-            (false, Reader::Follower | Reader::Debugger) => {
-                log.read_nonblocking(entry.fetch_offset, bytes_max, bound, min_one)
+            (false, Reader::Client(_)) if !params.wants_empty_batches => {
+                log.read_records_nonblocking(entry.fetch_offset, bytes_max, bound, min_one)
             }
-            (false, Reader::Client(_)) => log.read_records_nonblocking(entry.fetch_offset, bytes_max, bound, min_one),
+            (false, _) => log.read_nonblocking(entry.fetch_offset, bytes_max, bound, min_one),
         };
         let slice = match found.map_err(failed)? {
             ReadOutcome::Slice(slice) => slice,

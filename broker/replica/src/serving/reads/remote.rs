@@ -104,7 +104,7 @@ impl Fetch {
                 continue;
             }
 
-            match fill(reader, *id, head, entry.fetch_offset, room_here, result).await {
+            match fill(reader, *id, head, entry.fetch_offset, room_here, self.params.wants_empty_batches, result).await {
                 Ok(RemoteProgress::Served) => {
                     result.aborted.take_if(|_| !is_committed);
                     result.counted_in =
@@ -134,13 +134,14 @@ async fn fill<'a>(
     head: RemoteHead,
     mut from: Offset,
     room: ResponseBudget,
+    with_empty: bool,
     result: &mut FetchResult,
 ) -> Result<RemoteProgress<'a>, RemoteError> {
     loop {
         let mut search: PlaceSearch<'a> = Box::pin(reader.find(id, head, from));
         let Some(found) = (&mut search).now_or_never() else { return Ok(RemoteProgress::Waiting(search)) };
         let Some(place) = found? else { return Ok(RemoteProgress::Local) };
-        match reader.read(place, from, room).await? {
+        match reader.read(place, from, room, with_empty).await? {
             Ok((records, aborted)) => {
                 result.records = Some(records).filter(|records| records.len > 0);
                 result.aborted = Some(aborted);

@@ -18,7 +18,7 @@ use odradek_metadata::Topic;
 use odradek_node::{Connection, World};
 use odradek_wire::fetch_request::{FetchRequest, ReplicaState};
 use odradek_wire::fetch_response::FetchResponse;
-use odradek_wire::{ApiKey, Str};
+use odradek_wire::{ApiKey, Str, own};
 
 use crate::following::fetcher::requests::{PollError, fetch_request};
 use crate::following::fetcher::{FetcherContext, FetcherId, Fetchers};
@@ -126,6 +126,7 @@ impl SourceLink {
             fetch_request(context, session, wait_max.min(POLL_WAIT_MAX), bytes_max.max(window_bytes), Vec::new());
         request.replica_state = ReplicaState::default();
         request.min_bytes = 1;
+        request.unknown_tagged_fields = own::empty_batches_fields(self.fetch_version);
 
         let wire = |local| self.source_topics.get(&local).cloned().unwrap_or_default();
         for topic in &mut request.forgotten_topics_data {

@@ -12,9 +12,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-use odradek_broker_core::mirror_source::{SourceLog, SourceVerdict, compare, is_same_conversion};
+use odradek_broker_core::mirror_source::{SourceLog, SourceVerdict, compare, is_same_conversion, is_same_original};
 use odradek_broker_core::partition::EpochEnd;
-use odradek_broker_core::partition::follower::is_same_history;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use odradek_metadata::Image;
 use odradek_metadata::mirrors::Mirror;
@@ -357,7 +356,7 @@ impl FoundBatch {
     }
 
     fn continues(&self, copied: &BatchHeader) -> bool {
-        if self.is_converted { is_same_conversion(copied, &self.header) } else { is_same_history(copied, &self.header) }
+        if self.is_converted { is_same_conversion(copied, &self.header) } else { is_same_original(copied, &self.header) }
     }
 }
 
