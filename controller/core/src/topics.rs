@@ -143,7 +143,13 @@ impl Decider {
         // `default.replication.factor` does not apply to internal topics. Those that a broker creates keep following
         // the brokers' configs, whichever value they start with.
         let is_system = draft.image.is_system_topic(&topic.name);
+        // A broker always names a number, because 0.6.0 reads -1 otherwise. It is a choice only if some file has it.
+        let is_suggestion = is_system
+            && context.access.is_broker()
+            && draft.image.configured_factor(&topic.name, None).is_none()
+            && draft.image.brokers_with_unknown_configs().next().is_none();
         let chosen_factor = match topic.replication_factor {
+            _ if is_suggestion => None,
             -1 if is_system => None,
             -1 => self.settings.default_replication_factor,
             chosen => Some(chosen),

@@ -286,15 +286,12 @@ fn creatable_topic(config: &BrokerConfig, image: &Image, name: &Str) -> Creatabl
     }
 }
 
-/// Returns the replication factor with which to create an internal topic, or -1 to let the controller choose.
+/// Returns the replication factor with which to create an internal topic. Unless a file sets it, the controller makes
+/// its own choice. It is never -1, which a controller of 0.6.0 would read as its `default.replication.factor`.
 pub fn internal_factor(config: &BrokerConfig, image: &Image, topic: &str) -> i16 {
     if let Some((_, factor)) = image.configured_factor(topic, Some(config)) {
         return factor;
     }
-    if image.brokers_with_unknown_configs().next().is_none() {
-        return -1;
-    }
-    // During an upgrade, the active controller may be of 0.6.0, which reads -1 as its `default.replication.factor`.
     image.brokers().filter(|broker| !broker.decommissioning).count().clamp(1, DEFAULT_FACTOR_MAX) as i16
 }
 
@@ -314,7 +311,7 @@ pub fn internal_min_isr(
     }
     let inherits = config.written.contains_key(MIN_INSYNC_REPLICAS)
         || image.config(&ConfigResource::cluster(), MIN_INSYNC_REPLICAS).is_some();
-    let replicas = usize::try_from(internal_factor(config, image, topic)).unwrap_or_else(|_| image.brokers().count());
+    let replicas = usize::from(internal_factor(config, image, topic).unsigned_abs());
     (inherits && replicas >= DEFAULT_FACTOR_MAX).then(|| topic_config(MIN_INSYNC_REPLICAS, "2"))
 }
 
@@ -379,7 +376,8 @@ pub fn topic_config(name: &str, value: impl Into<Str>) -> CreatableTopicConfig {
 #[cfg(test)]
 mod tests {
     use odradek_metadata::proto::record::Kind;
-    use odradek_metadata::proto::{Record, RegisterBrokerRecord};
+    use odradek_metadata::proto::{FeatureRange, Record, RegisterBrokerRecord};
+    use odradek_metadata::shared_configs::shared_features;
 
     use super::*;
 
@@ -392,12 +390,12 @@ mod tests {
     fn internal_topics_get_only_the_replication_that_the_file_asks_for() {
         let share_factor = "offsets.topic.replication.factor=1\nshare.coordinator.state.topic.replication.factor=3";
         for (topic, more, factor, min_isr) in [
-            (OFFSETS_TOPIC, "default.replication.factor=1", -1, None),
+            (OFFSETS_TOPIC, "default.replication.factor=2", 1, None),
             (OFFSETS_TOPIC, "offsets.topic.replication.factor=3", 3, None),
-            (TRANSACTIONS_TOPIC, "offsets.topic.replication.factor=1", -1, None),
-            (TRANSACTIONS_TOPIC, "transaction.state.log.min.isr=1", -1, Some("1")),
+            (TRANSACTIONS_TOPIC, "offsets.topic.replication.factor=2", 1, None),
+            (TRANSACTIONS_TOPIC, "transaction.state.log.min.isr=1", 1, Some("1")),
             (TRANSACTIONS_TOPIC, "min.insync.replicas=1\ntransaction.state.log.replication.factor=3", 3, Some("2")),
-            (SHARE_STATE_TOPIC, "", -1, None),
+            (SHARE_STATE_TOPIC, "", 1, None),
             (SHARE_STATE_TOPIC, "offsets.topic.replication.factor=2\ntransaction.state.log.min.isr=1", 2, Some("1")),
             (SHARE_STATE_TOPIC, share_factor, 3, None),
         ] {
@@ -409,11 +407,14 @@ mod tests {
     }
 
     #[test]
-    fn beside_brokers_of_the_last_release_an_internal_topic_is_created_with_a_number_of_replicas() {
+    fn an_internal_topic_is_created_with_a_number_of_replicas_also_when_all_brokers_are_upgraded() {
         let mut image = Image::new();
         for (broker_id, expected) in (1..).zip([1, 2, 3, 3]) {
-            let broker = RegisterBrokerRecord { broker_id, incarnation_id: vec![7; 16], ..Default::default() };
+            let features =
+                shared_features(&config_with("")).map(|name| FeatureRange { name, ..Default::default() }).collect();
+            let broker = RegisterBrokerRecord { broker_id, incarnation_id: vec![7; 16], features, ..Default::default() };
             image.replay(&Record { kind: Some(Kind::RegisterBroker(broker)) }, 1).expect("it fits");
+            assert_eq!(image.brokers_with_unknown_configs().count(), 0);
             assert_eq!(internal_factor(&config_with(""), &image, OFFSETS_TOPIC), expected);
         }
     }

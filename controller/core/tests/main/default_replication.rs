@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use odradek_common::config::BrokerConfig;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionIndex};
+use odradek_controller_core::access::Access;
 use odradek_controller_core::brokers::RegisterBroker;
 use odradek_controller_core::configs::ConfigOperation;
 use odradek_controller_core::create_partitions::NewPartitions;
 use odradek_controller_core::decommission::MOVES_AT_ONCE;
 use odradek_controller_core::effective::TopicSettings;
 use odradek_controller_core::topics::NewTopic;
+use odradek_metadata::acls::ForwardedSender;
 use odradek_metadata::proto::{PartitionRecord, Record, TopicRecord, record::Kind};
 use odradek_metadata::shared_configs::shared_features;
 use odradek_metadata::{ConfigResource, FeatureRange};
@@ -235,6 +237,25 @@ fn existing_internal_topics_follow_the_files_of_all_brokers_and_users_topics_sta
         scene.cluster.pass(Duration::from_secs(60), &mut Vec::from_iter(&mut scene.brokers));
         scene.settle();
         assert_eq!([scene.factors(OFFSETS), scene.factors("t")], [[expected], [1]], "{files:?} {has_old_broker}");
+    }
+}
+
+#[test]
+fn the_number_in_a_brokers_request_counts_only_if_a_file_may_have_it() {
+    for (lines, has_old_broker, expected) in
+        [("", false, 3), ("offsets.topic.replication.factor=2", false, 2), ("", true, 2)]
+    {
+        let mut scene = Scene::with_brokers(2);
+        scene.start(3, lines);
+        if has_old_broker {
+            scene.cluster.join(4, BrokerEpoch::NONE);
+        }
+        let topic = NewTopic { name: OFFSETS.to_owned(), partitions: 1, replication_factor: 2, ..NewTopic::default() };
+        scene.cluster.run(|decider, context| {
+            context.access = Access::forwarded(None, Some(&ForwardedSender { is_for_broker: true, ..Default::default() }));
+            decider.create_topics(context, &[topic], false)
+        });
+        assert_eq!(scene.factors(OFFSETS), [expected], "{lines:?} {has_old_broker}");
     }
 }
 
