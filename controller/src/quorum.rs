@@ -32,7 +32,7 @@ pub fn describe(world: &World, node: &RaftNode, brokers: Vec<BrokerProgress>) ->
     let now = world.timestamp().0;
 
     let controllers = membership.nodes().map(|(id, member)| {
-        let address = node.roster.address_of(*id).unwrap_or_else(|| member.address.clone());
+        let address = node.roster.published_address(*id).unwrap_or_else(|| member.address.clone());
         let matched = metrics.replication.as_ref().and_then(|progress| progress.get(id));
         let progress = if *id == metrics.id {
             FollowerProgress { offset: last, last_fetch: now, last_caught_up: now }

@@ -347,7 +347,8 @@ impl Admin {
                     }
                     is_first = false;
                     self.in_doubt |= in_doubt;
-                    if hinted.is_none() {
+                    // A controller that names an unknown address where nobody listens would do so again.
+                    if hinted.is_none() || !in_doubt && !self.controllers.contains(&target) {
                         next += 1;
                     }
                     if next % self.controllers.len() == 0 {
@@ -579,6 +580,12 @@ mod tests {
         let error = list(vec![dead], 100).await.expect_err("nobody");
         assert_eq!(error.kind, ErrorKind::Unreachable);
         assert!(error.message.contains("127.0.0.1:1") && error.message.contains("--admin"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_controller_that_names_a_wrong_address_is_passed_over() {
+        let hint = || Err(status(Code::FailedPrecondition, "not active", ("odradek-leader", "102@127.0.0.1:1")));
+        list(vec![serve(hint).await, serve(|| Ok(())).await], 10_000).await.expect("answered");
     }
 
     #[tokio::test]

@@ -306,7 +306,8 @@ impl QuorumSurvey {
             let with = directory.map(|directory| format!(" with directory {directory}")).unwrap_or_default();
             return Ok(wait(format!(
                 "Controller {id}{with} has not contacted the quorum. Format it with this cluster's id and \
-                 --no-initial-controllers, set its controller.quorum.bootstrap.servers, and start it."
+                 --no-initial-controllers, set its controller.quorum.bootstrap.servers, and start it. If it runs, \
+                 check the other controllers' addresses in its file."
             )));
         }
         Ok(self.promote(id, MembershipStep::Complete))

@@ -42,7 +42,11 @@ impl NotActive {
         let leader =
             node.raft.server_metrics().borrow_watched().current_leader.filter(|leader| *leader != node.identity.id);
         let has_moved = leader.and_then(|id| node.roster.member(id)).is_some_and(|member| member.has_moved);
-        Self { leader: leader.and_then(|id| Some((id, node.roster.address_of(id)?))), has_moved, in_doubt: false }
+        Self {
+            leader: leader.and_then(|id| Some((id, node.roster.published_address(id)?))),
+            has_moved,
+            in_doubt: false,
+        }
     }
 }
 

@@ -103,7 +103,11 @@ impl OffsetCopier {
             problems: vec![(String::new(), error.message)],
             ..Default::default()
         });
-        OffsetsReport { topics: topics.iter().map(|topic| topic.id).collect(), patterns: mirror.groups.clone(), ..report }
+        OffsetsReport {
+            topics: topics.iter().map(|topic| topic.id).collect(),
+            patterns: mirror.groups.clone(),
+            ..report
+        }
     }
 
     async fn sync_topics(

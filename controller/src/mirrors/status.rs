@@ -48,7 +48,8 @@ impl MirrorKnowledge {
 
     fn lacks_offsets(&self, image: &Image, mirror: &Mirror) -> bool {
         let report = self.offsets.as_ref().filter(|report| report.patterns == mirror.groups);
-        let mut copied = image.topics_of_mirror(mirror.id).filter(|(topic, _)| image.running_mirror_of(topic).is_some());
+        let mut copied =
+            image.topics_of_mirror(mirror.id).filter(|(topic, _)| image.running_mirror_of(topic).is_some());
         !mirror.groups.is_empty() && copied.any(|(topic, _)| report.is_none_or(|it| !it.topics.contains(&topic.id)))
     }
 

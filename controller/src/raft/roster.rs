@@ -38,6 +38,8 @@ struct MemberRoute {
     unanswered_since: Option<Instant>,
     /// How often the address has been switched since the last response.
     changes: usize,
+    /// True if the member answers at its registered address, and never has at the configured one.
+    is_misaddressed: bool,
 }
 
 /// The quorum's members, and the address at which this controller calls each of them.
@@ -113,6 +115,34 @@ impl QuorumRoster {
             Some(member) => self.candidates(id, &member).into_iter().next(),
             None => self.configured.get(&id).cloned(),
         }
+    }
+
+    /// Returns the address of a controller that this one tells to clients and brokers.
+    pub fn published_address(&self, id: NodeId) -> Option<HostPort> {
+        let is_misaddressed = self.routes.lock().get(&id).is_some_and(|route| route.is_misaddressed);
+        if is_misaddressed { self.member(id).map(|member| member.address) } else { self.address_of(id) }
+    }
+
+    /// Returns a member's registered address, if a different one in `controller.quorum.voters` is used instead.
+    pub fn overridden_address(&self, id: NodeId) -> Option<HostPort> {
+        let used = self.address_of(id).filter(|used| self.configured.get(&id) == Some(used))?;
+        Some(self.member(id)?.address).filter(|registered| *registered != used)
+    }
+
+    pub fn set_misaddressed(&self, id: NodeId, is_misaddressed: bool) {
+        self.routes.lock().entry(id).or_default().is_misaddressed = is_misaddressed;
+    }
+
+    pub fn has_joined(&self) -> bool {
+        self.stored().nodes().next().is_some()
+    }
+
+    /// Returns the controllers in `controller.quorum.voters` that are not members, or none if there is no log yet.
+    pub fn outsiders(&self) -> BTreeMap<NodeId, HostPort> {
+        let members = self.addresses();
+        let mut outsiders = self.configured.clone();
+        outsiders.retain(|id, _| *id != self.own_id && !members.contains_key(id));
+        outsiders
     }
 
     /// Returns all members with their addresses, or the configured voters if there is no log yet.

@@ -188,7 +188,8 @@ impl RemoteReader {
         room: ResponseBudget,
         with_empty: bool,
     ) -> Result<Result<(FileRange, Vec<AbortedTxn>), Offset>, RemoteError> {
-        let found = self.in_chunk(&place, move |chunk| chunk.locate(from, room.bytes, room.min_one, with_empty)).await?;
+        let found =
+            self.in_chunk(&place, move |chunk| chunk.locate(from, room.bytes, room.min_one, with_empty)).await?;
         let Some(range) = found else { return Ok(Err(place.entry.end)) };
         let file = place.cached.chunk.file.clone();
         let records = FileRange { file, position: range.start, len: (range.end - range.start) as usize, stream: None };

@@ -412,7 +412,8 @@ mod tests {
         for (broker_id, expected) in (1..).zip([1, 2, 3, 3]) {
             let features =
                 shared_features(&config_with("")).map(|name| FeatureRange { name, ..Default::default() }).collect();
-            let broker = RegisterBrokerRecord { broker_id, incarnation_id: vec![7; 16], features, ..Default::default() };
+            let broker =
+                RegisterBrokerRecord { broker_id, incarnation_id: vec![7; 16], features, ..Default::default() };
             image.replay(&Record { kind: Some(Kind::RegisterBroker(broker)) }, 1).expect("it fits");
             assert_eq!(image.brokers_with_unknown_configs().count(), 0);
             assert_eq!(internal_factor(&config_with(""), &image, OFFSETS_TOPIC), expected);

@@ -15,7 +15,7 @@ pub enum TroubleArea {
     Writes,
     /// A second process is trying to register with a running broker's ID.
     Twin,
-    /// The brokers differ in a config that belongs to the whole cluster, or a node's clock is set wrong.
+    /// The brokers differ in a config that belongs to the whole cluster, or a node has a wrong clock or peer address.
     Config,
     /// The nodes are running, but the quorum or a transaction makes no progress.
     Stalled,
@@ -140,6 +140,8 @@ problem_kinds! {
         ClockDiffers: event = "clock.differs",
         ConfigDiffers: event = "config.differs",
         ConfigUnknown: event = "config.unknown",
+        QuorumNotJoined: event = "quorum.not_joined",
+        QuorumWrongAddress: event = "quorum.wrong_address",
     }
     Some(TroubleArea::Stalled) => {
         ControllerStalled: event = "controller.stalled",

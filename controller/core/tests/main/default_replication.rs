@@ -252,7 +252,8 @@ fn the_number_in_a_brokers_request_counts_only_if_a_file_may_have_it() {
         }
         let topic = NewTopic { name: OFFSETS.to_owned(), partitions: 1, replication_factor: 2, ..NewTopic::default() };
         scene.cluster.run(|decider, context| {
-            context.access = Access::forwarded(None, Some(&ForwardedSender { is_for_broker: true, ..Default::default() }));
+            context.access =
+                Access::forwarded(None, Some(&ForwardedSender { is_for_broker: true, ..Default::default() }));
             decider.create_topics(context, &[topic], false)
         });
         assert_eq!(scene.factors(OFFSETS), [expected], "{lines:?} {has_old_broker}");

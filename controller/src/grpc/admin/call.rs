@@ -117,6 +117,9 @@ impl Call {
         };
 
         world.timeout(OFFSET_TIMEOUT, applied).await.map_err(|_| {
+            if let Some(reason) = peers.reason_not_joined() {
+                return Status::unavailable(reason);
+            }
             let wanted = min_offset.map_or("the active controller's".to_owned(), |offset| offset.to_string());
             let applied = node.view.progress().offset;
             Status::unavailable(format!(

@@ -37,9 +37,8 @@ pub async fn describe(call: Call, request: proto::QuorumStatusRequest) -> Result
     let own = own_view(&call).await;
     // The caller then asks the next controller, instead of concluding that the quorum is lost.
     if own.controllers.is_empty() {
-        return Err(Status::unavailable(
-            "this controller has not joined a quorum yet; its log tells what it waits for",
-        ));
+        let reason = call.api.peers.reason_not_joined();
+        return Err(Status::unavailable(reason.as_deref().unwrap_or("this controller is joining its quorum")));
     }
 
     // A failed call refutes the leader's heartbeats only at its registered address. This controller's file may be wrong.
@@ -90,7 +89,8 @@ async fn own_view(call: &Call) -> proto::QuorumStatusResponse {
         last_caught_up_timestamp_ms: broker.progress.last_caught_up,
     });
 
-    let node_conditions = quorum::node_conditions(world, node, &call.grant.security);
+    let mut node_conditions = quorum::node_conditions(world, node, &call.grant.security);
+    node_conditions.extend(peers.not_joined_condition(node.identity.id));
     let groups_claims = node.view.activity().groups_claims.own.lock().clone();
     proto::QuorumStatusResponse {
         cluster_id: api.cluster_id.to_string(),

@@ -10,7 +10,7 @@ use odradek_tests::real::quorum_status;
 use odradek_tests::slow_disk::SlowDisk;
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 
-use super::{AddedController, LIMIT, expect, fill, wait_members};
+use super::{AddedController, LIMIT, VOTERS, expect, fill, wait_members};
 
 fn directory_of(cluster: &Cluster, id: i32) -> anyhow::Result<String> {
     let status = quorum_status(&cluster.active_controller()?.address)?;
@@ -201,7 +201,7 @@ fn brokers_follow_the_only_controller_to_an_address_that_was_registered_before()
 }
 
 #[test]
-fn a_wrong_address_in_one_file_does_not_hide_the_active_controller() {
+fn a_wrong_address_in_one_file_is_named_and_misleads_no_command() {
     Spec::new(3, 1).run(|cluster| {
         let active = cluster.active_controller()?;
         let node = cluster.controllers().find(|node| node.id != active.id).context("a follower")?;
@@ -211,7 +211,35 @@ fn a_wrong_address_in_one_file_does_not_hide_the_active_controller() {
         node.start()?;
         wait_for("the follower names the active controller", LIMIT, || {
             Ok((quorum_status(&node.address)?.leader_id == active.id).then_some(()))
-        })
+        })?;
+
+        let cli = Cli::admin(&node.address);
+        cli.ok("topic create orders")?;
+        let endpoints = cli.json("quorum status")?.to_string();
+        ensure!(endpoints.contains(&active.address) && !endpoints.contains(&wrong), "{endpoints}");
+        let words = format!("has {0}@{wrong}, but controller {0} answers only at {1}", active.id, active.address);
+        wait_for("the cause", LIMIT, || cluster.broker_cli().says("status", 1, &words).map(Some))
+    });
+}
+
+#[test]
+fn a_controller_that_a_wrong_address_keeps_from_joining_is_named() {
+    Spec::new(1, 1).run(|cluster| {
+        let first = cluster.node("controller-1");
+        let added = AddedController::new(cluster, 102)?;
+        let voters = format!("{VOTERS}{}", cluster.voters());
+        let longer = format!("{voters},102@{}", added.address);
+        ensure!(first.stop()?.success());
+        fs::write(first.config(), fs::read_to_string(first.config())?.replace(&voters, &longer))?;
+        first.start()?;
+        let wrong = format!("127.0.0.1:{}", free_port());
+        ensure!(added.format(cluster, &longer.replace(&first.address, &wrong), &[])?.status.success());
+        let _process = added.start()?;
+
+        let words = format!("has no answer from 101@{wrong} in its controller.quorum.voters");
+        wait_for("the cause", LIMIT, || cluster.broker_cli().says("status", 1, &words).map(Some))?;
+        Cli::admin(&added.address).says("quorum status --timeout 2s", 3, &words)?;
+        expect(cluster, "quorum add 102 --timeout 2s", false, "check the other controllers' addresses in its file")
     });
 }
 

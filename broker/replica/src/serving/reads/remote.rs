@@ -104,7 +104,8 @@ impl Fetch {
                 continue;
             }
 
-            match fill(reader, *id, head, entry.fetch_offset, room_here, self.params.wants_empty_batches, result).await {
+            match fill(reader, *id, head, entry.fetch_offset, room_here, self.params.wants_empty_batches, result).await
+            {
                 Ok(RemoteProgress::Served) => {
                     result.aborted.take_if(|_| !is_committed);
                     result.counted_in =

@@ -356,7 +356,11 @@ impl FoundBatch {
     }
 
     fn continues(&self, copied: &BatchHeader) -> bool {
-        if self.is_converted { is_same_conversion(copied, &self.header) } else { is_same_original(copied, &self.header) }
+        if self.is_converted {
+            is_same_conversion(copied, &self.header)
+        } else {
+            is_same_original(copied, &self.header)
+        }
     }
 }
 
