@@ -5,6 +5,7 @@ pub mod copy;
 pub(crate) mod perf;
 pub(crate) mod produce;
 mod routing;
+mod schema_ids;
 pub mod unasked;
 
 use odradek_terminal::{Context, denials};

@@ -40,7 +40,7 @@ pub async fn execute(context: &Context, mut command: ConsumeArgs) -> Result<(), 
     if command.group.is_some() && !command.peek {
         check_member(&command)?;
     }
-    let mut printer = RecordPrinter::new(&command, &topics, context.output, is_search(&command))?;
+    let mut printer = RecordPrinter::new(context, &command, &topics, context.output, is_search(&command))?;
     let mut readers = open_readers(context, &topics, &command).await?;
     if !command.peek
         && let Some(group) = &command.group

@@ -4,8 +4,6 @@
 //! The producer is idempotent if the target cluster supports that, so one run writes each record once. Records that
 //! share their source and target partitions keep their order.
 
-mod schemas;
-
 use std::time::Duration;
 
 use odradek_client::ClusterOptions;
@@ -25,7 +23,7 @@ use odradek_records::Record;
 use odradek_terminal::output;
 use serde::Serialize;
 
-use self::schemas::SchemaComparison;
+use super::schema_ids::SchemaComparison;
 use super::consume::interrupt::Interrupt;
 use super::consume::reader::TopicReader;
 use super::consume::window::ReadWindow;

@@ -17,7 +17,11 @@ pub use self::input::{JsonRecordError, ParsedLine, read};
 use super::time;
 use crate::kafka::producer::ProducerRecord;
 
-/// How a key or value was stored before it was decoded to text.
+/// The format that an export names for a key or value that has kept its bytes, although it or others of its topic are
+/// encoded.
+pub const RAW_FORMAT: &str = "raw";
+
+/// How a key or value was stored before it was exported.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StoredEncoding {
@@ -33,12 +37,15 @@ pub struct StoredEncoding {
     /// A hash of the schema, which is the same in every schema registry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
+    /// The ID of the cluster that the bytes come from, if they still have their schema ID.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
     /// True if the text is a string without its quotes, even if it looks like JSON.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_string: bool,
 }
 
-/// The encodings of a record's key and value. A part that was not decoded has none.
+/// The encodings of a record's key and value. A plain part has none.
 #[derive(Debug, Default, PartialEq)]
 pub struct RecordEncodings {
     pub key: Option<StoredEncoding>,

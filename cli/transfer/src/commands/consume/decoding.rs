@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::consumer::FetchedRecords;
-use odradek_client::text::json::{RecordEncodings, StoredEncoding};
+use odradek_client::text::json::{RAW_FORMAT, RecordEncodings, StoredEncoding};
 use odradek_operations::Client;
 use odradek_records::Record;
 use odradek_schemas::{
@@ -26,8 +26,6 @@ use crate::args::records::{DecodedFormat, DecodingArgs, FilterArgs};
 /// How often schema lookups are forgotten, so that an unavailable schema is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const NOTES_MAX: u64 = 5;
-/// The format that an export names for a key or value that has kept its bytes, in a topic whose others are encoded.
-pub const RAW_FORMAT: &str = "raw";
 
 pub struct RecordDecoder {
     topic: String,

@@ -1,32 +1,39 @@
 //! Writes records to standard output, or counts them.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io::{self, IsTerminal, Write};
 
 use odradek_client::error::ClientError;
 use odradek_client::kafka::consumer::FetchedRecords;
 use odradek_client::text::json::{self, RecordEncodings};
+use odradek_operations::Client;
 use odradek_records::Record;
 use odradek_terminal::output::{self, OutputFormat};
 use serde_json::json;
 
 use super::decoding::RecordDecoder;
 use crate::args::ConsumeArgs;
+use crate::commands::schema_ids::ExportedSchemas;
 use crate::template::{ContentStyle, Template};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub struct RecordPrinter {
+    client: Client,
     topics: Vec<String>,
     format: OutputFormat,
     template: Template,
     style: ContentStyle,
     /// The number of records per topic and partition. `None` unless `--count` is given.
     counts: Option<BTreeMap<(String, i32), usize>>,
+    /// The topics in which an export has met a schema ID.
+    exported: BTreeMap<String, ExportedSchemas>,
 }
 
 impl RecordPrinter {
     pub fn new(
+        client: &Client,
         command: &ConsumeArgs,
         topics: &[String],
         format: OutputFormat,
@@ -44,7 +51,7 @@ impl RecordPrinter {
             (None, fields) => Template::fields(fields, separator),
         };
         let style = ContentStyle { null: command.null_value.clone(), is_terminal };
-        Ok(Self { topics: topics.to_vec(), format, template, style, counts: command.count.then(BTreeMap::new) })
+        Ok(Self { client: client.clone(), topics: topics.to_vec(), format, template, style, counts: command.count.then(BTreeMap::new), exported: BTreeMap::new() })
     }
 
     pub fn writes_records(&self) -> bool {
@@ -61,9 +68,29 @@ impl RecordPrinter {
     ) -> Result<(), ClientError> {
         let encodings = match decoder {
             Some(decoder) => decoder.decode(found, self.format).await?,
+            None if self.format == OutputFormat::Json && self.writes_records() => {
+                self.describe_schema_ids(topic, found).await?
+            }
             None => Vec::new(),
         };
         Ok(self.write_all(topic, found, &encodings)?)
+    }
+
+    /// Returns what the schema IDs of each record mean in this cluster, or nothing if no record has one.
+    async fn describe_schema_ids(&mut self, topic: &str, found: &[FetchedRecords]) -> Result<Vec<RecordEncodings>, ClientError> {
+        let records = || found.iter().flat_map(|fetched| &fetched.records);
+        if !records().any(ExportedSchemas::applies_to) {
+            return Ok(Vec::new());
+        }
+        let schemas = match self.exported.entry(topic.to_owned()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(Box::pin(ExportedSchemas::new(&self.client, topic)).await?),
+        };
+        let mut encodings = Vec::new();
+        for record in records() {
+            encodings.push(schemas.describe(record).await);
+        }
+        Ok(encodings)
     }
 
     /// `encodings` has one entry for each record, or none.

@@ -22,7 +22,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub async fn run(context: &Context, command: &ConsumeArgs, names: &[String], group: &str) -> Result<(), ClientError> {
     check(command, group)?;
-    let printer = RecordPrinter::new(command, names, context.output, false)?;
+    let printer = RecordPrinter::new(context, command, names, context.output, false)?;
 
     let mut topics = Vec::new();
     let mut decoders = BTreeMap::new();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::TopicClient;
 use odradek_client::kafka::producer::ProducerRecord;
-use odradek_client::text::json::{RecordEncodings, StoredEncoding};
+use odradek_client::text::json::{RAW_FORMAT, RecordEncodings, StoredEncoding};
 use odradek_operations::Client;
 use odradek_records::Record;
 use odradek_schemas::{
@@ -20,7 +20,7 @@ use odradek_terminal::output::{self, quote};
 use super::plain_text::PlainTextGuard;
 use crate::args::records::{EncodedFormat, EncodingArgs};
 use crate::args::{ProduceArgs, ProduceFormat};
-use crate::commands::consume::decoding::RAW_FORMAT;
+use crate::commands::schema_ids::ImportedSchemas;
 
 /// Encodes the key and the value of each record. Without any flag, it leaves both unchanged.
 pub struct RecordEncoder<'a> {
@@ -33,6 +33,7 @@ pub struct RecordEncoder<'a> {
     /// The error for a line that names no encoding, if the topic has no schema either.
     no_schema: Option<ClientError>,
     guard: PlainTextGuard,
+    imported: ImportedSchemas,
 }
 
 enum PartEncoder {
@@ -64,6 +65,7 @@ impl<'a> RecordEncoder<'a> {
             exported: BTreeMap::new(),
             no_schema: None,
             guard: PlainTextGuard::new(client, cluster, command),
+            imported: ImportedSchemas::new(client, cluster),
         };
         let Some(store) = store else { return Ok(plain) };
 
@@ -92,7 +94,17 @@ impl<'a> RecordEncoder<'a> {
         matches!(self.value, PartEncoder::Content(_)) && line.trim_ascii().is_empty()
     }
 
-    pub async fn encode(&mut self, record: &mut ProducerRecord, encodings: RecordEncodings) -> Result<(), ClientError> {
+    pub async fn encode(&mut self, record: &mut ProducerRecord, mut encodings: RecordEncodings) -> Result<(), ClientError> {
+        // The origin of stored bytes does not say how to encode them.
+        for (part, encoding) in [(RecordPart::Key, &mut encodings.key), (RecordPart::Value, &mut encodings.value)] {
+            if let Some(origin) = encoding.take_if(|encoding| encoding.cluster.is_some())
+                && matches!(self.usual(part), PartEncoder::Text)
+                && self.command.encoding.format_of(part).is_none()
+            {
+                self.imported.check(part, record, &origin).await?;
+            }
+        }
+
         if let Some(error) = &self.no_schema
             && record.value.is_some()
             && encodings == RecordEncodings::default()

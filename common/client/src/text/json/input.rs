@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde::de::{Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::{RecordEncodings, StoredEncoding, hex_marker};
+use super::{RAW_FORMAT, RecordEncodings, StoredEncoding, hex_marker};
 use crate::kafka::producer::ProducerRecord;
 use crate::text::time;
 
@@ -176,7 +176,7 @@ pub fn read(line: &[u8]) -> Result<ParsedLine, JsonRecordError> {
         headers,
         timestamp: timestamp.map(Timestamp),
     };
-    if record.value.is_none() && input.value_encoding.is_some() {
+    if record.value.is_none() && input.value_encoding.as_ref().is_some_and(|stored| stored.format != RAW_FORMAT) {
         return Err(JsonRecordError::EncodedNull);
     }
     let encodings = RecordEncodings { key: input.key_encoding, value: input.value_encoding };
