@@ -12,6 +12,7 @@ use odradek_records::Record;
 
 use crate::draft::{RegisteredVersion, SchemaDraft};
 use crate::registry::{RegistryFailure, RegistryOrigin, if_present};
+use crate::rivals::registered_event_types;
 use crate::store::compiled;
 use crate::{
     ContentDecoder, ContentFormat, EncodeError, RecordPart, Schema, SchemaError, SchemaId, SchemaStore, named_schema,
@@ -216,7 +217,8 @@ impl SchemaStore {
         let is_beside_file =
             self.registry.origin == RegistryOrigin::Surroundings && self.files.keys().any(|(other, _)| other == topic);
         let is_plain = used_id.is_none() && choice.subject.is_none() && (decoder.schema.is_some() || is_beside_file);
-        let is_chosen = choice.subject.is_some() || choice.message.is_some() || decoder.schema.is_some();
+        let has_file = decoder.schema.is_some();
+        let is_chosen = choice.subject.is_some() || choice.message.is_some() || has_file;
         let found = match decoder.schema {
             Some(file) if choice.id_of_file.is_some() => Some((file, choice.id_of_file)),
             file if is_plain && !self.has_subject(&default_subject(topic, part), recent).await? => {
@@ -229,48 +231,27 @@ impl SchemaStore {
             return Ok(if let TopicHabit::Integer(encoder) = habit { Some(encoder) } else { None });
         };
 
+        // A subject may be named after one of the messages in its schema.
+        let of_subject = choice.subject.and_then(|subject| schema.select(subject.rsplit('-').next()?).ok());
+        let is_message_chosen = choice.message.is_some() || of_subject.is_some() || has_file;
         let selected = match choice.message {
             Some(name) => Some(schema.select(name)?),
-            None => used_message.and_then(|name| schema.select(name).ok()),
+            None => of_subject.or_else(|| schema.select(used_message?).ok()),
         };
         let schema = selected.map_or(schema, Arc::new);
+
         let mut rivals = Vec::new();
         if !is_chosen && let TopicHabit::Registry { event_types, .. } = habit {
             rivals = event_types;
-            if part == RecordPart::Value {
-                rivals.extend(Box::pin(self.registered_event_types(topic, &schema)).await?);
+        }
+        if part == RecordPart::Value && !is_message_chosen {
+            rivals.extend(schema.event_messages());
+            if !is_chosen && let Some(registry) = self.registry.find().await? {
+                rivals.extend(Box::pin(registered_event_types(&registry, topic, &schema)).await?);
             }
         }
         rivals.retain(|rival| rival.name().is_some_and(|name| schema.is_other_than(name)));
         Ok(Some(ContentEncoder::Schema { schema, id, rivals }))
-    }
-
-    /// Returns the topic's other event types, including rare ones, if `schema` has a subject named `TOPIC-RECORD`.
-    async fn registered_event_types(&self, topic: &str, schema: &Schema) -> Result<Vec<Arc<Schema>>, EncoderError> {
-        let Some(name) = schema.name() else { return Ok(Vec::new()) };
-        let Some(registry) = self.registry.find().await? else { return Ok(Vec::new()) };
-        let prefix = format!("{topic}-");
-        let own = format!("{prefix}{name}");
-        let subjects = match registry.subjects(false).await {
-            Ok(subjects) if subjects.contains(&own) => subjects,
-            Err(failure) if failure.is_general() => return Err(EncoderError::Subject { subject: own, failure }),
-            // A producer need not be allowed to list the subjects.
-            Ok(_) | Err(_) => return Ok(Vec::new()),
-        };
-
-        let mut event_types = Vec::new();
-        for subject in subjects {
-            // A name with a hyphen belongs to another topic, such as `TOPIC-retries`.
-            let Some(name) = subject.strip_prefix(&prefix).filter(|name| !name.contains('-')) else { continue };
-            let latest = if_present(compiled(&registry, registry.version(&subject, None)).await);
-            let latest = latest.map_err(|failure| EncoderError::Subject { subject: subject.clone(), failure })?;
-            let Some((latest, _)) = latest else { continue };
-            let latest = latest.select(name).map_or(latest, Arc::new);
-            if latest.name() == Some(name) {
-                event_types.push(latest);
-            }
-        }
-        Ok(event_types)
     }
 
     /// Returns the subject's latest schema with its ID or, if the default subject does not exist, the schema `used_id`

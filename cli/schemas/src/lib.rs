@@ -30,6 +30,7 @@ mod protobuf_encoder;
 mod protobuf_layout;
 mod protobuf_schema;
 pub mod registry;
+mod rivals;
 mod schema;
 mod store;
 #[cfg(test)]

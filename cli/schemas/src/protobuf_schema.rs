@@ -5,6 +5,7 @@
 //! `normalize.schemas`, the Java serializer skips those entries, and the record does not reveal that. If the two ways
 //! of counting lead to different messages, the descriptor's count wins unless the data fits only the other message.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use odradek_formats::{ProtobufFile, SchemaFrame};
@@ -62,6 +63,17 @@ impl ProtobufSchema {
                 known: file.messages().map(|message| message.name().to_owned()).collect(),
             }
         })
+    }
+
+    /// Returns the file's top-level messages, except those that are the type of a field of another one.
+    pub fn independent_messages(&self) -> impl Iterator<Item = MessageDescriptor> {
+        let file = &self.file.descriptor;
+        let mut parts = BTreeSet::new();
+        for message in file.parent_pool().all_messages() {
+            let types = message.fields().filter_map(|field| field.kind().as_message().cloned());
+            parts.extend(types.filter(|part| *part != message).map(|part| part.full_name().to_owned()));
+        }
+        file.messages().filter(move |message| !parts.contains(message.full_name()))
     }
 
     /// Returns the message type that the frame's indexes name, and the data after those indexes.

@@ -55,6 +55,12 @@ impl Schema {
         Ok(Self { compiled, source: self.source.clone(), identity: self.identity.clone() })
     }
 
+    /// Returns this schema with each message selected that may be an event type. Empty unless it is Protobuf.
+    pub(super) fn event_messages(&self) -> Vec<Arc<Self>> {
+        let CompiledSchema::Protobuf(schema) = &self.compiled else { return Vec::new() };
+        schema.independent_messages().filter_map(|message| self.select(message.full_name()).ok()).map(Arc::new).collect()
+    }
+
     /// Returns a hash that identifies the schema in any schema registry, whatever its ID and its layout there.
     pub fn fingerprint(&self) -> &str {
         &self.identity().fingerprint

@@ -28,6 +28,7 @@ fn records_keep_their_meaning() {
         any_number_of_schemas_is_decoded(source, &operator)?;
         spec().run_beside(source, |target| {
             a_copy_needs_the_same_schemas(target, &operator)?;
+            a_pipe_needs_the_same_schemas(target, &operator)?;
             a_new_topic_keeps_its_records(target, &operator)
         })
     });
@@ -121,7 +122,40 @@ fn a_rare_event_type_is_a_rival(cluster: &Cluster, operator: &Operator) -> Resul
     operator.create("parcels", 1)?;
     let produce = r#"echo '{"a": 1, "b": 2}' | odradek produce parcels"#;
     operator.ok(&format!("{produce} --subject parcels-Sent"))?;
-    operator.mentions(&format!("{produce} --encode"), 1, "it fits both Sent and Lost")
+    operator.mentions(&format!("{produce} --encode"), 1, "it fits both Sent and Lost")?;
+
+    // The subjects are named after the records alone.
+    let registry = cluster.registry(1);
+    for name in ["shop.Opened", "shop.Closed"] {
+        registry.register(name, &record(name, ["door", "time"]).to_string())?;
+    }
+    operator.create("doors", 1)?;
+    let produce = r#"echo '{"door": 1, "time": 2}' | odradek produce doors"#;
+    operator.ok(&format!("{produce} --subject shop.Opened"))?;
+    operator.mentions(&format!("{produce} --encode"), 1, "it fits both shop.Opened and shop.Closed")?;
+
+    // The types are versions of one subject, or messages of one file.
+    let file = |name: &str, text: &str| std::fs::write(operator.home().join(name), text);
+    operator.ok("odradek schema config locks-value --level none")?;
+    for name in ["old.Locked", "Unlocked", "new.Locked"] {
+        registry.register("locks-value", &record(name, ["door", "time"]).to_string())?;
+    }
+    operator.create("locks", 1)?;
+    let produce = produce.replace("doors", "locks");
+    operator.mentions(&format!("{produce} --encode"), 1, "it fits both new.Locked and Unlocked")?;
+    operator.ok(&format!("{produce} --subject locks-value"))?;
+
+    let messages = "message On { int64 id = 1; Lamp lamp = 2; } message Lamp { int64 id = 1; } message Off { int64 id = 1; }";
+    file("lamps.proto", &format!(r#"syntax = "proto3"; {messages}"#))?;
+    operator.create("lamps", 1)?;
+    operator.ok("for name in value Off; do odradek schema register lamps-$name lamps.proto; done")?;
+    let produce = r#"echo '{"id": 1}' | odradek produce lamps"#;
+    operator.ok(&format!("{produce} --message On"))?;
+    operator.mentions(&format!("{produce} --encode"), 1, "it fits both On and Off")?;
+    operator.mentions(&format!("{produce} --subject lamps-value"), 1, "it fits both On and Off")?;
+    operator.ok(r#"echo '{"id": 1, "lamp": {}}' | odradek produce lamps --encode"#)?;
+    operator.ok(&format!("{produce} --subject lamps-Off"))?;
+    operator.mentions("odradek consume lamps --tail 1 --decode -o json", 0, r#""name":"Off""#)
 }
 
 fn any_number_of_schemas_is_decoded(cluster: &Cluster, operator: &Operator) -> Result<()> {
@@ -164,6 +198,33 @@ fn a_copy_needs_the_same_schemas(target: &Cluster, operator: &Operator) -> Resul
     let events = format!("odradek topic copy events events --to-bootstrap {}", target.bootstrap());
     operator.mentions(&format!("{events} --from 1"), 0, "copied 1 record")?;
     operator.mentions(&format!("{events} --to-schema-registry ''"), 0, "copied 2 records")
+}
+
+fn a_pipe_needs_the_same_schemas(target: &Cluster, operator: &Operator) -> Result<()> {
+    let there = format!("-b {}", target.bootstrap());
+    operator.ok(&format!("odradek topic create piped {there}"))?;
+    let import = format!("odradek produce piped --format json {there}");
+    let pipe = |source: &str| format!("odradek consume {source} -e -o json | {import}");
+    operator.mentions(&pipe("bills"), 1, "the value names schema 1, which is another schema in the target's registry")?;
+    operator.mentions(&pipe("users"), 1, "the key names schema 5, which the target cluster lacks")?;
+    let unknown = format!("ODRADEK_SCHEMA_REGISTRY=http://{} {}", target.bootstrap(), pipe("bills"));
+    operator.mentions(&unknown, 1, "which the source cluster lacks")?;
+    operator.prints(&format!("odradek consume piped --count {there}"), "0")?;
+
+    // These have the same schema, say nothing of their origin, or only begin like a schema id.
+    operator.ok(&pipe("events --from 1"))?;
+    operator.ok(&format!("{} --value-as text", pipe("bills")))?;
+    operator.ok(&format!(r#"echo '{{"key": null, "value_hex": "00000000019e1f54"}}' | {import}"#))?;
+    operator.create("binary", 1)?;
+    operator.ok(r"printf '%s\n' 0000000001ff 0000ffffff0204 | odradek produce binary --value-as hex")?;
+    operator.ok(&pipe("binary"))?;
+    operator.ok(&pipe("numbered").replace("piped", "numbered"))?;
+    operator.prints(&format!("odradek consume piped --count {there}"), "5")?;
+
+    // Within a cluster, the ids keep their meaning.
+    operator.create("bills-again", 1)?;
+    operator.ok("odradek consume bills -e -o json | odradek produce bills-again --format json")?;
+    same_values(operator, "bills", "bills-again")
 }
 
 fn a_new_topic_keeps_its_records(target: &Cluster, operator: &Operator) -> Result<()> {
