@@ -65,6 +65,8 @@ pub fn a_wrong_clock_hides_no_record(operator: &Operator) -> anyhow::Result<()> 
     operator.mentions(&format!("odradek topic copy skewed unskewed {range}"), 0, "copied 3 records")?;
     // A member commits its position, so it must not pass a record.
     operator.prints(&format!("odradek consume skewed {range} --group timely 2>/dev/null"), "a")?;
+    operator.mentions(&format!("odradek consume skewed {range} --group timely"), 0, "has stopped in skewed-0")?;
+    operator.prints(&format!("odradek consume skewed {range} --group timely --peek 2>/dev/null"), "b slow c")?;
     operator.prints("odradek consume skewed --group timely --peek", "fast b slow c")
 }
 

@@ -1,13 +1,14 @@
 //! Reads the records that the flags of `consume` or `topic copy` select, including those of partitions that come back
 //! online while it runs. A read without an end offset also includes partitions that are added.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use odradek_client::error::ClientError;
 use odradek_client::kafka::bounds::{LEADER_CHANGE_TIMEOUT, ReadGap, ReadGaps, check_gaps};
 use odradek_client::kafka::consumer::{Consumer, ENDLESS, FetchLimits, FetchedRecords, PartitionRanges};
 use odradek_client::kafka::watcher::TopicWatcher;
+use odradek_terminal::output;
 
 use super::decoding::RecordDecoder;
 use super::filter::ConsumeFilter;
@@ -39,6 +40,8 @@ pub struct TopicReader {
     /// The high watermark that each partition had when an open transaction first hid its records. The read ends there,
     /// because later transactions could keep it waiting for ever.
     awaited_ends: BTreeMap<i32, i64>,
+    /// The partitions in which a group member has stopped before a record that `--until TIME` excludes.
+    stopped_at_time: BTreeSet<i32>,
     /// The records that `--tail` has found and not returned yet.
     tail_records: TailRecords,
     /// Where reading starts in a partition that was not readable at first.
@@ -79,6 +82,7 @@ impl TopicReader {
             ranges: PartitionRanges::new(),
             retries: GapRetries::start(&cluster, ReadGaps::new(), window.follows),
             awaited_ends: BTreeMap::new(),
+            stopped_at_time: BTreeSet::new(),
             tail_records: TailRecords::default(),
             late_start,
             resumed: None,
@@ -182,7 +186,15 @@ impl TopicReader {
 
     /// Reports how many records a search has read and found, where that is informative.
     pub fn summarize(&mut self, is_complete: bool) {
-        let is_complete = is_complete && self.check_gaps().is_ok();
+        if !self.stopped_at_time.is_empty() {
+            let partitions = self.stopped_at_time.iter().map(|partition| format!("{}-{partition}", self.topic()));
+            output::note(&format!(
+                "warning: the group has stopped in {} at the first record that is too late for --until; records with \
+                 earlier times may follow it, and --peek prints them",
+                output::some_of(partitions)
+            ));
+        }
+        let is_complete = is_complete && self.check_gaps().is_ok() && self.stopped_at_time.is_empty();
         if !is_complete || !self.selection.filter.is_empty() || self.progress.matches == 0 {
             self.progress.note(&self.progress.text(is_complete));
         }
@@ -358,6 +370,7 @@ impl TopicReader {
             && let Some(index) = fetched.records.iter().position(|record| record.timestamp.0 >= until)
         {
             fetched.truncate(index);
+            self.stopped_at_time.insert(fetched.partition);
             self.consumer.stop_reading(fetched.partition);
             self.retries.gaps.remove(&fetched.partition);
         }
