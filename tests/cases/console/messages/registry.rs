@@ -54,6 +54,7 @@ impl MockRegistry {
                     match [target, path].iter().find_map(|it| responses.iter().find(|(known, _)| known == it)) {
                         _ if !head.iter().any(|line| line.eq_ignore_ascii_case(AUTHORIZATION)) => (401, String::new()),
                         Some((_, json)) if json["error_code"] == 500 => (500, json.to_string()),
+                        Some((_, json)) if json["error_code"] == 40301 => (403, json.to_string()),
                         Some((_, json)) => (if json.get("error_code").is_some() { 404 } else { 200 }, json.to_string()),
                         None if !path.starts_with("/registry/") => (404, "<h1>Not Found</h1>".to_owned()),
                         None => (404, r#"{"error_code":40403}"#.to_owned()),

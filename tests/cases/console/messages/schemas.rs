@@ -78,15 +78,18 @@ pub fn a_registry_decodes_and_encodes(cluster: &Cluster, plain: &Console) -> Res
 }
 
 pub fn a_failing_registry_hides_nothing_silently(cluster: &Cluster) -> Result<()> {
-    let registry = MockRegistry::start([("/registry/schemas/ids/1", json!({"error_code": 500, "message": "broken"}))])?;
+    let registry = MockRegistry::start([
+        ("/registry/schemas/ids/1", json!({"error_code": 500, "message": "broken"})),
+        ("/registry/schemas/ids/2", json!({"error_code": 40301, "message": "broken permissions"})),
+    ])?;
     let console = Console::start(cluster, &["--schema-registry", &registry.url()])?;
-    // The second key has eight bytes, as an integer has.
-    for (topic, key) in [("by-name", "Grace"), ("by-id", "u1")] {
+    // The short keys have eight bytes, as an integer has.
+    for (topic, key, id) in [("by-name", "Grace", 1), ("by-id", "u1", 1), ("denied", "u1", 2)] {
         create(cluster, topic, 1)?;
-        let stored = framed(1, &[&[2 * key.len() as u8], key.as_bytes()]);
+        let stored = framed(id, &[&[2 * key.len() as u8], key.as_bytes()]);
         write(cluster, topic, 0, &[TestRecord::new(stored, "plain")])?;
         let page = search(&console, topic, &[("key", key)])?;
-        ensure!(page.expect("Schema 1 is unavailable")?.headline().contains("is incomplete"), "{page}");
+        ensure!(page.expect(&format!("Schema {id} is unavailable"))?.headline().contains("is incomplete"), "{page}");
         ensure!(console.follow(&page, "JSON Lines")?.expect("would be incomplete")?.status == 422);
         let consume = format!("odradek consume {topic} --key {key} --schema-registry {}", registry.url());
         let printed = console.run(&format!("{consume} -b {} 2>&1 || echo failed", cluster.bootstrap()))?;
