@@ -28,8 +28,7 @@ impl Api {
     ) -> HandlerOutcome<DescribeLogDirsResponse> {
         let ClientRequest { context, body: request, .. } = client_request;
         if let Some(field) = own::field(&request.unknown_tagged_fields, own::CHECK_REPLICA) {
-            let from = own::numbers(field).next();
-            return self.check_replica(&context, request, from);
+            return self.check_replicas(&context, &request, own::numbers(field).collect());
         }
         if !self.authorize(&context, ApiKey::DescribeLogDirs, Operation::Describe, Resource::Cluster) {
             let error_code = ErrorCode::ClusterAuthorizationFailed.code();

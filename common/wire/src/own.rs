@@ -87,6 +87,9 @@ pub const LOG_DIR_INTEGRITY: u32 = 10_023;
 /// Instead of directories, the response has these numbers: an error code, the offset of the next segment or -1, the
 /// bytes read, 1 if the log may have been compacted or else 0, and the start and end of each corrupt range, including
 /// those already known in other segments.
+///
+/// A request may also name several partitions, with an offset for each. The response then has a result for each, in the
+/// same order, which carries the tag.
 pub const CHECK_REPLICA: u32 = 10_024;
 /// A tag in AlterReplicaLogDirs with an `odradek.broker.v1.RecordsToGiveUp`, which names records whose loss is
 /// accepted. The response has one partition with the error code.

@@ -1,12 +1,13 @@
 //! The Odradek-specific DescribeLogDirs fields about corruption: the known corruption in a log directory, and the
-//! on-demand check of one segment.
+//! on-demand check of segments.
 
 use std::sync::Arc;
 
 use odradek_broker_replica::{LogDirDescription, RepairState};
-use odradek_client::kafka::replica_check::SegmentCheck;
+use odradek_client::kafka::replica_check::{CHECKS_MAX, SegmentCheck};
 use odradek_common::{ErrorCode, Offset, PartitionIndex, TopicIdPartition};
 use odradek_proto::admin::{CorruptReplica, LogDirIntegrity};
+use odradek_wire::describe_log_dirs_response::DescribeLogDirsResult;
 use odradek_wire::{ApiKey, DescribeLogDirsRequest, DescribeLogDirsResponse, RawTaggedField, own};
 use prost::Message as _;
 
@@ -67,47 +68,56 @@ impl Api {
         Some(RawTaggedField { tag: own::LOG_DIR_INTEGRITY, data: integrity.encode_to_vec().into() })
     }
 
-    /// Checks one segment of a replica for corruption, starting at offset `from`. READ on the topic suffices, because a
-    /// consumer can make the broker read the same bytes.
-    pub(super) fn check_replica(
+    /// Checks one segment of each named replica for corruption, starting at its entry in `offsets`.
+    pub(super) fn check_replicas(
         self: &Arc<Self>,
         context: &RequestContext,
-        request: DescribeLogDirsRequest,
-        from: Option<i64>,
+        request: &DescribeLogDirsRequest,
+        offsets: Vec<i64>,
     ) -> HandlerOutcome<DescribeLogDirsResponse> {
-        let wanted =
-            self.checked_partition(context, &request).and_then(|id| Ok((id, from.ok_or(ErrorCode::InvalidRequest)?)));
-        let replicas = self.replicas.clone();
-        let check = async move {
-            let (id, from) = wanted?;
-            let checked = replicas.check_replica(id, Offset(from.max(0)), true).await?;
-            let known = replicas.marked_replicas().borrow().get(&id).map(|replica| replica.offsets.clone());
-            let corrupt = checked.damage.into_iter().chain(known.into_iter().flatten());
-            Ok::<_, ErrorCode>(SegmentCheck {
-                next: checked.next.map(|offset| offset.0),
-                read_bytes: checked.bytes,
-                may_be_compacted: checked.may_be_compacted,
-                corrupt: corrupt.map(|range| range.start.0..range.end.0).collect(),
-            })
-        };
+        let topics = request.topics.iter().flatten();
+        let named = Vec::from_iter(topics.flat_map(|topic| topic.partitions.iter().map(move |index| (&topic.topic, *index))));
+        let mut wanted = Vec::new();
+        if (1..=CHECKS_MAX).contains(&named.len()) && named.len() == offsets.len() {
+            for ((topic, index), from) in named.into_iter().zip(offsets) {
+                wanted.push((self.checked_partition(context, topic, index), from));
+            }
+        } else {
+            wanted.push((Err(ErrorCode::InvalidRequest), 0));
+        }
 
+        let api = self.clone();
         HandlerOutcome::waiting(async move {
-            let unknown_tagged_fields = vec![SegmentCheck::field(check.await)];
-            DescribeLogDirsResponse { unknown_tagged_fields, ..DescribeLogDirsResponse::default() }
+            let mut fields = Vec::new();
+            for (id, from) in wanted {
+                fields.push(SegmentCheck::field(async { api.check_segment(id?, from).await }.await));
+            }
+            if fields.len() == 1 {
+                return DescribeLogDirsResponse { unknown_tagged_fields: fields, ..DescribeLogDirsResponse::default() };
+            }
+            let result = |field| DescribeLogDirsResult { unknown_tagged_fields: vec![field], ..Default::default() };
+            DescribeLogDirsResponse { results: fields.into_iter().map(result).collect(), ..Default::default() }
         })
     }
 
-    fn checked_partition(
-        &self,
-        context: &RequestContext,
-        request: &DescribeLogDirsRequest,
-    ) -> Result<TopicIdPartition, ErrorCode> {
-        let Some([topic]) = request.topics.as_deref() else { return Err(ErrorCode::InvalidRequest) };
-        let [partition] = *topic.partitions.as_slice() else { return Err(ErrorCode::InvalidRequest) };
-        if !self.authorize(context, ApiKey::DescribeLogDirs, Operation::Read, Resource::Topic(&topic.topic)) {
+    async fn check_segment(&self, id: TopicIdPartition, from: i64) -> Result<SegmentCheck, ErrorCode> {
+        let checked = self.replicas.check_replica(id, Offset(from.max(0)), true).await?;
+        let known = self.replicas.marked_replicas().borrow().get(&id).map(|replica| replica.offsets.clone());
+        let corrupt = checked.damage.into_iter().chain(known.into_iter().flatten());
+        Ok(SegmentCheck {
+            next: checked.next.map(|offset| offset.0),
+            read_bytes: checked.bytes,
+            may_be_compacted: checked.may_be_compacted,
+            corrupt: corrupt.map(|range| range.start.0..range.end.0).collect(),
+        })
+    }
+
+    /// READ on the topic suffices for a check, because a consumer can make the broker read the same bytes.
+    fn checked_partition(&self, context: &RequestContext, topic: &str, partition: i32) -> Result<TopicIdPartition, ErrorCode> {
+        if !self.authorize(context, ApiKey::DescribeLogDirs, Operation::Read, Resource::Topic(topic)) {
             return Err(ErrorCode::TopicAuthorizationFailed);
         }
-        let topic_id = self.cache.image().topic_id(&topic.topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+        let topic_id = self.cache.image().topic_id(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         Ok(TopicIdPartition { topic_id, partition: PartitionIndex(partition) })
     }
 }

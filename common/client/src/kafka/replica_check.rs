@@ -1,4 +1,4 @@
-//! Asks a broker to check one segment of a replica for corruption ([`own::CHECK_REPLICA`]).
+//! Asks a broker to check segments of its replicas for corruption ([`own::CHECK_REPLICA`]).
 
 use std::ops::Range;
 use std::time::Duration;
@@ -13,6 +13,9 @@ use super::{AttemptFailure, BrokerClient};
 const DESCRIBE_LOG_DIRS: (i16, i16) = (2, 4);
 /// The time allowed for the check on top of the client's timeout. A busy disk may need this long for a 1 GiB segment.
 const READING_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// The most segments that one request may name.
+pub const CHECKS_MAX: usize = 1_000;
 
 /// The result of checking one log segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,11 +64,33 @@ impl BrokerClient {
         partition: i32,
         offset: i64,
     ) -> Result<Option<SegmentCheck>, AttemptFailure> {
-        let topic = DescribableLogDirTopic { topic: topic.into(), partitions: vec![partition], ..Default::default() };
-        let unknown_tagged_fields = vec![own::numbers_field(own::CHECK_REPLICA, [offset])];
-        let request = DescribeLogDirsRequest { topics: Some(vec![topic]), unknown_tagged_fields };
+        let mut checks = self.check_segments(broker, &[(topic, partition, offset)]).await?;
+        checks.pop().unwrap_or(Ok(None)).map_err(AttemptFailure::Refused)
+    }
+
+    /// Like [`Self::check_segment`], for up to [`CHECKS_MAX`] topics, partitions and offsets. The result is in their
+    /// order. It is empty if the broker checks only one segment at a time.
+    pub async fn check_segments(
+        &self,
+        broker: i32,
+        segments: &[(&str, i32, i64)],
+    ) -> Result<Vec<Result<Option<SegmentCheck>, ErrorCode>>, AttemptFailure> {
+        let topics = segments.iter().map(|(topic, partition, _)| DescribableLogDirTopic {
+            topic: (*topic).into(),
+            partitions: vec![*partition],
+            ..Default::default()
+        });
+        let offsets = own::numbers_field(own::CHECK_REPLICA, segments.iter().map(|(_, _, offset)| *offset));
+        let request = DescribeLogDirsRequest { topics: Some(topics.collect()), unknown_tagged_fields: vec![offsets] };
         let response = self.call_broker(broker, self.timeout + READING_TIME_MAX, DESCRIBE_LOG_DIRS, &request).await?;
-        SegmentCheck::of(&response.unknown_tagged_fields).transpose().map_err(AttemptFailure::Refused)
+
+        let each = response.results.iter().map_while(|result| SegmentCheck::of(&result.unknown_tagged_fields));
+        let each = Vec::from_iter(each.map(|outcome| outcome.map(Some)));
+        Ok(match SegmentCheck::of(&response.unknown_tagged_fields) {
+            Some(only) if segments.len() == 1 => vec![only.map(Some)],
+            None if each.is_empty() => vec![Ok(None); segments.len()],
+            _ => each,
+        })
     }
 }
 

@@ -4,6 +4,8 @@
 //! This module changes nothing. A broker marks and repairs any corruption that it finds, as after any other check.
 //! Valid replicas that differ are only reported, because a majority vote could not determine which one is right.
 
+mod calls;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,32 +13,28 @@ use std::ops::Range;
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use odradek_client::error::ClientError;
-use odradek_client::kafka::leaders::{EARLIEST, LeaderQuery as _};
-use odradek_client::kafka::offsets::OffsetQuery;
+use odradek_client::kafka::leaders::EARLIEST;
+use odradek_client::kafka::replica_check::CHECKS_MAX;
 use odradek_client::kafka::{AttemptFailure, TopicClient};
 use odradek_client::text::some_of;
 use odradek_common::ErrorCode;
 use odradek_metadata::{PartitionRegistration, Topic};
-use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
 use odradek_wire::fetch_response::PartitionData;
-use odradek_wire::{FetchRequest, Records};
+use odradek_wire::Records;
 use serde::Serialize;
 
+use self::calls::{PROBE_BYTES, ReplicaCalls};
 use crate::cluster::BrokerClient;
 use crate::comparison::{ComparisonFailure, FetchedBatches, LogComparison, LogSide};
 
-const PARTITIONS_AT_ONCE: usize = 4;
-/// Partitions whose replicas have at most this many bytes in all cost round trips rather than disk reads, so more of
-/// them are verified at a time. Each needs a connection to its brokers.
-const SMALL_PARTITION_BYTES: u64 = 4 << 20;
-const SMALL_PARTITIONS_AT_ONCE: usize = 50;
+const GROUPS_AT_ONCE: usize = 4;
+/// Small partitions cost round trips rather than disk reads, so they are verified in groups whose replicas have at most
+/// this many bytes in all.
+const GROUP_BYTES_MAX: u64 = 32 << 20;
 const FETCH_BYTES: i32 = 4 << 20;
-/// The Fetch versions that allow fetching from a follower and still identify topics by name.
-const FETCH: (i16, i16) = (11, 12);
 /// The ListOffsets timestamp for the first offset on the broker's local disk. Older records are in the object store,
 /// which all replicas share.
 const EARLIEST_LOCAL: i64 = -4;
-const LIST_OFFSETS: (i16, i16) = (8, 8);
 /// The allowance for a broker whose clock is ahead, and which therefore expires records early.
 const CLOCK_SKEW_MS: i64 = 60_000;
 
@@ -95,20 +93,38 @@ impl TopicVerifier<'_> {
         partitions: Vec<(&Topic, i32, &PartitionRegistration)>,
         sizes: &BTreeMap<(&str, i32), u64>,
     ) -> Vec<VerifiedReplica> {
-        let (small, large): (Vec<_>, Vec<_>) = partitions.into_iter().partition(|(topic, index, _)| {
-            sizes.get(&(&*topic.name, *index)).is_some_and(|bytes| *bytes <= SMALL_PARTITION_BYTES)
-        });
-
-        let mut replicas = Vec::new();
-        for (partitions, at_once) in [(small, SMALL_PARTITIONS_AT_ONCE), (large, PARTITIONS_AT_ONCE)] {
-            let verified =
-                stream::iter(partitions).map(|(topic, index, one)| self.verify_partition(&topic.name, index, one));
-            replicas.extend(verified.buffer_unordered(at_once).concat().await);
+        let mut groups: Vec<(u64, Vec<_>)> = Vec::new();
+        for (topic, index, partition) in partitions {
+            let bytes = sizes.get(&(&*topic.name, index)).copied().unwrap_or(GROUP_BYTES_MAX);
+            match groups.last_mut() {
+                Some((total, group)) if *total + bytes <= GROUP_BYTES_MAX && group.len() < CHECKS_MAX => {
+                    *total += bytes;
+                    group.push((topic, index, partition));
+                }
+                _ => groups.push((bytes, vec![(topic, index, partition)])),
+            }
         }
+
+        let verified = stream::iter(groups).map(async |(_, group)| {
+            let verifier =
+                GroupVerifier { brokers: self.brokers, progress: self.progress, calls: ReplicaCalls::new(self.brokers) };
+            let each = group.into_iter().map(|(topic, index, one)| verifier.verify_partition(&topic.name, index, one));
+            join_all(each).await.concat()
+        });
+        let mut replicas = verified.buffer_unordered(GROUPS_AT_ONCE).concat().await;
         replicas.sort_by(|a, b| (&a.topic, a.partition, a.broker).cmp(&(&b.topic, b.partition, b.broker)));
         replicas
     }
+}
 
+/// Verifies a group of partitions, which share their requests.
+struct GroupVerifier<'a> {
+    brokers: &'a BrokerClient,
+    progress: &'a Cell<VerificationProgress>,
+    calls: ReplicaCalls<'a>,
+}
+
+impl GroupVerifier<'_> {
     fn advance(&self, change: impl FnOnce(&mut VerificationProgress)) {
         let mut progress = self.progress.get();
         change(&mut progress);
@@ -163,7 +179,7 @@ impl TopicVerifier<'_> {
         let mut corrupt = Vec::new();
         let mut next = Some(0);
         while let Some(offset) = next.take() {
-            match self.brokers.check_segment(broker, topic, partition, offset).await {
+            match self.calls.check_segment(&replica, offset).await {
                 Ok(Some(check)) => {
                     self.advance(|progress| progress.checked_bytes += check.read_bytes);
                     replica.checked_bytes += check.read_bytes;
@@ -202,7 +218,8 @@ impl TopicVerifier<'_> {
         for (side, replica) in LogSide::BOTH.into_iter().zip(replicas) {
             let start = self.local_start(replica).await.map_err(|failure| unreadable(side, 0, failure))?;
             let data = self
-                .fetch(replica, start, 1, is_compacted)
+                .calls
+                .fetch(replica, start, PROBE_BYTES, is_compacted)
                 .await
                 .map_err(|failure| unreadable(side, start, failure))?;
             offsets = offsets.start.max(start)..offsets.end.min(end_of(&data));
@@ -216,7 +233,7 @@ impl TopicVerifier<'_> {
             for (side, replica) in LogSide::BOTH.into_iter().zip(replicas) {
                 let Some(offset) = comparison.wanted(side) else { continue };
                 let steps = comparison.step_count;
-                match self.fetch(replica, offset, FETCH_BYTES, is_compacted).await {
+                match self.calls.fetch(replica, offset, FETCH_BYTES, is_compacted).await {
                     Ok(data) => {
                         let end = end_of(&data);
                         let bytes = data.records.and_then(Records::into_bytes).unwrap_or_default();
@@ -283,52 +300,12 @@ impl TopicVerifier<'_> {
         let now_ms = self.brokers.world.timestamp().0;
         let kept_from = limit(topic.topic_config("retention.ms").await)
             .map(|ms| now_ms.saturating_sub_unsigned(ms) + CLOCK_SKEW_MS);
-        let offset = self.list_offset(longer, kept_from.filter(|time| *time > 0).unwrap_or(EARLIEST)).await?;
+        let offset = self.calls.list_offset(longer, kept_from.filter(|time| *time > 0).unwrap_or(EARLIEST)).await?;
         Ok((offset >= 0).then_some(offset))
     }
 
     async fn local_start(&self, replica: &VerifiedReplica) -> Result<i64, AttemptFailure> {
-        self.list_offset(replica, EARLIEST_LOCAL).await
-    }
-
-    async fn list_offset(&self, replica: &VerifiedReplica, timestamp: i64) -> Result<i64, AttemptFailure> {
-        let query = OffsetQuery { of_any_replica: true, ..OffsetQuery::at(timestamp) };
-        let request =
-            OffsetQuery::request([(replica.topic.as_str().into(), vec![(replica.partition, query)])].into_iter());
-        let response = self.brokers.call_broker(replica.broker, self.brokers.timeout, LIST_OFFSETS, &request).await?;
-        let found = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
-        answered(found.map(|one| (one.error_code, one.offset)))
-    }
-
-    async fn fetch(
-        &self,
-        replica: &VerifiedReplica,
-        fetch_offset: i64,
-        partition_max_bytes: i32,
-        reads_committed: bool,
-    ) -> Result<PartitionData, AttemptFailure> {
-        let partition =
-            FetchPartition { partition: replica.partition, fetch_offset, partition_max_bytes, ..Default::default() };
-        let topic =
-            FetchTopic { topic: replica.topic.as_str().into(), partitions: vec![partition], ..Default::default() };
-        let request = FetchRequest {
-            replica_id: -1,
-            isolation_level: reads_committed.into(),
-            topics: vec![topic],
-            ..Default::default()
-        };
-
-        // Retry, because a follower briefly rejects fetches during a leader change, which a finding of corruption can
-        // trigger.
-        let retries = self.brokers.retries();
-        loop {
-            let response = self.brokers.call_broker(replica.broker, self.brokers.timeout, FETCH, &request).await?;
-            let found = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
-            match answered(found.map(|one| (one.error_code, one))) {
-                Err(failure) if !failure.is_final() && !retries.is_over() => retries.pause().await,
-                outcome => return outcome,
-            }
-        }
+        self.calls.list_offset(replica, EARLIEST_LOCAL).await
     }
 
     fn describe(&self, broker: i32, failure: AttemptFailure) -> String {
@@ -338,14 +315,6 @@ impl TopicVerifier<'_> {
             AttemptFailure::NoResponse(reason) => format!("no response from {reason}"),
             AttemptFailure::Final(error) => error.message,
         }
-    }
-}
-
-fn answered<T>(found: Option<(i16, T)>) -> Result<T, AttemptFailure> {
-    match found {
-        Some((0, answer)) => Ok(answer),
-        Some((code, _)) => Err(AttemptFailure::Refused(ErrorCode::from_code(code))),
-        None => Err(AttemptFailure::Refused(ErrorCode::UnknownServerError)),
     }
 }
 
