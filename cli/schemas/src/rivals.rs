@@ -37,7 +37,11 @@ pub(crate) async fn registered_event_types(
 
 /// Returns the types in the earlier versions of `subject`. One that differs from `name` only in its namespace is left
 /// out, because Avro reads it as the same type.
-async fn older_versions(registry: &RegistryClient, subject: &str, name: &str) -> Result<Vec<Arc<Schema>>, RegistryFailure> {
+async fn older_versions(
+    registry: &RegistryClient,
+    subject: &str,
+    name: &str,
+) -> Result<Vec<Arc<Schema>>, RegistryFailure> {
     let mut versions = if_readable(registry.versions(subject, false).await)?.unwrap_or_default();
     versions.pop_last();
     let requests = versions.into_iter().map(|version| compiled(registry, registry.version(subject, Some(version))));
@@ -53,7 +57,11 @@ async fn older_versions(registry: &RegistryClient, subject: &str, name: &str) ->
 }
 
 /// Returns the latest schemas of the subjects that are named after their records in the same way as that of `name`.
-async fn named_by_subjects(registry: &RegistryClient, topic: &str, name: &str) -> Result<Vec<Arc<Schema>>, RegistryFailure> {
+async fn named_by_subjects(
+    registry: &RegistryClient,
+    topic: &str,
+    name: &str,
+) -> Result<Vec<Arc<Schema>>, RegistryFailure> {
     let subjects = if_readable(registry.subjects(false).await)?.unwrap_or_default();
     let prefixes = [format!("{topic}-"), String::new()];
     let prefix = prefixes.iter().find(|prefix| subjects.contains(&format!("{prefix}{name}")));
@@ -86,7 +94,9 @@ async fn named_by_subjects(registry: &RegistryClient, topic: &str, name: &str) -
 /// Keeps only an outage as a failure, because a producer need not be allowed to read other subjects than its own.
 fn if_readable<T>(result: Result<T, RegistryFailure>) -> Result<Option<T>, RegistryFailure> {
     match result {
-        Err(failure) if failure.is_general() || matches!(failure, RegistryFailure::Refused { status: 500, .. }) => Err(failure),
+        Err(failure) if failure.is_general() || matches!(failure, RegistryFailure::Refused { status: 500, .. }) => {
+            Err(failure)
+        }
         result => Ok(result.ok()),
     }
 }

@@ -58,7 +58,11 @@ impl Schema {
     /// Returns this schema with each message selected that may be an event type. Empty unless it is Protobuf.
     pub(super) fn event_messages(&self) -> Vec<Arc<Self>> {
         let CompiledSchema::Protobuf(schema) = &self.compiled else { return Vec::new() };
-        schema.independent_messages().filter_map(|message| self.select(message.full_name()).ok()).map(Arc::new).collect()
+        schema
+            .independent_messages()
+            .filter_map(|message| self.select(message.full_name()).ok())
+            .map(Arc::new)
+            .collect()
     }
 
     /// Returns a hash that identifies the schema in any schema registry, whatever its ID and its layout there.

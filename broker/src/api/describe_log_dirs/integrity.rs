@@ -76,7 +76,8 @@ impl Api {
         offsets: Vec<i64>,
     ) -> HandlerOutcome<DescribeLogDirsResponse> {
         let topics = request.topics.iter().flatten();
-        let named = Vec::from_iter(topics.flat_map(|topic| topic.partitions.iter().map(move |index| (&topic.topic, *index))));
+        let named =
+            Vec::from_iter(topics.flat_map(|topic| topic.partitions.iter().map(move |index| (&topic.topic, *index))));
         let mut wanted = Vec::new();
         if (1..=CHECKS_MAX).contains(&named.len()) && named.len() == offsets.len() {
             for ((topic, index), from) in named.into_iter().zip(offsets) {
@@ -113,7 +114,12 @@ impl Api {
     }
 
     /// READ on the topic suffices for a check, because a consumer can make the broker read the same bytes.
-    fn checked_partition(&self, context: &RequestContext, topic: &str, partition: i32) -> Result<TopicIdPartition, ErrorCode> {
+    fn checked_partition(
+        &self,
+        context: &RequestContext,
+        topic: &str,
+        partition: i32,
+    ) -> Result<TopicIdPartition, ErrorCode> {
         if !self.authorize(context, ApiKey::DescribeLogDirs, Operation::Read, Resource::Topic(topic)) {
             return Err(ErrorCode::TopicAuthorizationFailed);
         }

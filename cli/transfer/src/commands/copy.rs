@@ -23,11 +23,11 @@ use odradek_records::Record;
 use odradek_terminal::output;
 use serde::Serialize;
 
-use super::schema_ids::SchemaComparison;
 use super::consume::interrupt::Interrupt;
 use super::consume::reader::TopicReader;
 use super::consume::window::ReadWindow;
 use super::routing::KeyRouter;
+use super::schema_ids::SchemaComparison;
 use super::unasked::RetentionWarning;
 use super::{Context, denials, produce};
 use crate::args::records::{CopyRate, TopicCopyArgs};

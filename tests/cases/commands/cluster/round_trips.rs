@@ -74,7 +74,7 @@ fn create_names(cluster: &Cluster) -> anyhow::Result<()> {
 fn check_commands(cluster: &Cluster, cli: &Cli, to_controller: &AtomicUsize) -> anyhow::Result<()> {
     create_names(cluster)?;
 
-    // Replication and the checks of single replicas are not counted.
+    // Replication cannot be told from the command's fetches, so neither is counted.
     let requests = |skipped: &[&str]| -> anyhow::Result<usize> {
         let text = scraped(cluster.broker(1))? + &scraped(cluster.broker(2))?;
         let series = text.lines().filter(|line| line.starts_with("kafka_network_requestmetrics_requests_total{"));
@@ -115,7 +115,14 @@ fn check_commands(cluster: &Cluster, cli: &Cli, to_controller: &AtomicUsize) -> 
     let printed = if has_controller { cli.ok(histories)? } else { run(histories, 0, &["Fetch"])? };
     ensure_eq!(printed.matches("\"rebalances\"").count(), NAMES);
 
-    let verified = run("topic verify t*", 0, &["Fetch", "DescribeLogDirs", "ApiVersions"])?;
+    let reset = "group reset-offsets g* --all-topics --shift-by 1 --execute -o json";
+    let reports = serde_json::Deserializer::from_str(&cli.ok(reset)?).into_iter().collect::<Result<Vec<Value>, _>>()?;
+    ensure_eq!(reports.len(), NAMES);
+    for (number, report) in reports.iter().enumerate() {
+        ensure!(report["group"] == format!("g{number:03}") && report["offsets"][0]["new_offset"] == 2, "{report}");
+    }
+
+    let verified = run("topic verify t*", 0, &["Fetch"])?;
     ensure!(verified.contains("200 replicas of 200 partitions"), "{verified}");
 
     // A topic that cannot grow does not keep the others from it.

@@ -145,7 +145,8 @@ fn a_rare_event_type_is_a_rival(cluster: &Cluster, operator: &Operator) -> Resul
     operator.mentions(&format!("{produce} --encode"), 1, "it fits both new.Locked and Unlocked")?;
     operator.ok(&format!("{produce} --subject locks-value"))?;
 
-    let messages = "message On { int64 id = 1; Lamp lamp = 2; } message Lamp { int64 id = 1; } message Off { int64 id = 1; }";
+    let messages =
+        "message On { int64 id = 1; Lamp lamp = 2; } message Lamp { int64 id = 1; } message Off { int64 id = 1; }";
     file("lamps.proto", &format!(r#"syntax = "proto3"; {messages}"#))?;
     operator.create("lamps", 1)?;
     operator.ok("for name in value Off; do odradek schema register lamps-$name lamps.proto; done")?;
@@ -205,7 +206,11 @@ fn a_pipe_needs_the_same_schemas(target: &Cluster, operator: &Operator) -> Resul
     operator.ok(&format!("odradek topic create piped {there}"))?;
     let import = format!("odradek produce piped --format json {there}");
     let pipe = |source: &str| format!("odradek consume {source} -e -o json | {import}");
-    operator.mentions(&pipe("bills"), 1, "the value names schema 1, which is another schema in the target's registry")?;
+    operator.mentions(
+        &pipe("bills"),
+        1,
+        "the value names schema 1, which is another schema in the target's registry",
+    )?;
     operator.mentions(&pipe("users"), 1, "the key names schema 5, which the target cluster lacks")?;
     let unknown = format!("ODRADEK_SCHEMA_REGISTRY=http://{} {}", target.bootstrap(), pipe("bills"));
     operator.mentions(&unknown, 1, "which the source cluster lacks")?;

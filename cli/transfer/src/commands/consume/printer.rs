@@ -51,7 +51,15 @@ impl RecordPrinter {
             (None, fields) => Template::fields(fields, separator),
         };
         let style = ContentStyle { null: command.null_value.clone(), is_terminal };
-        Ok(Self { client: client.clone(), topics: topics.to_vec(), format, template, style, counts: command.count.then(BTreeMap::new), exported: BTreeMap::new() })
+        Ok(Self {
+            client: client.clone(),
+            topics: topics.to_vec(),
+            format,
+            template,
+            style,
+            counts: command.count.then(BTreeMap::new),
+            exported: BTreeMap::new(),
+        })
     }
 
     pub fn writes_records(&self) -> bool {
@@ -77,7 +85,11 @@ impl RecordPrinter {
     }
 
     /// Returns what the schema IDs of each record mean in this cluster, or nothing if no record has one.
-    async fn describe_schema_ids(&mut self, topic: &str, found: &[FetchedRecords]) -> Result<Vec<RecordEncodings>, ClientError> {
+    async fn describe_schema_ids(
+        &mut self,
+        topic: &str,
+        found: &[FetchedRecords],
+    ) -> Result<Vec<RecordEncodings>, ClientError> {
         let records = || found.iter().flat_map(|fetched| &fetched.records);
         if !records().any(ExportedSchemas::applies_to) {
             return Ok(Vec::new());

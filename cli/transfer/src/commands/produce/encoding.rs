@@ -94,7 +94,11 @@ impl<'a> RecordEncoder<'a> {
         matches!(self.value, PartEncoder::Content(_)) && line.trim_ascii().is_empty()
     }
 
-    pub async fn encode(&mut self, record: &mut ProducerRecord, mut encodings: RecordEncodings) -> Result<(), ClientError> {
+    pub async fn encode(
+        &mut self,
+        record: &mut ProducerRecord,
+        mut encodings: RecordEncodings,
+    ) -> Result<(), ClientError> {
         // The origin of stored bytes does not say how to encode them.
         for (part, encoding) in [(RecordPart::Key, &mut encodings.key), (RecordPart::Value, &mut encodings.value)] {
             if let Some(origin) = encoding.take_if(|encoding| encoding.cluster.is_some())

@@ -19,8 +19,8 @@ use odradek_client::kafka::{AttemptFailure, TopicClient};
 use odradek_client::text::some_of;
 use odradek_common::ErrorCode;
 use odradek_metadata::{PartitionRegistration, Topic};
-use odradek_wire::fetch_response::PartitionData;
 use odradek_wire::Records;
+use odradek_wire::fetch_response::PartitionData;
 use serde::Serialize;
 
 use self::calls::{PROBE_BYTES, ReplicaCalls};
@@ -106,8 +106,11 @@ impl TopicVerifier<'_> {
         }
 
         let verified = stream::iter(groups).map(async |(_, group)| {
-            let verifier =
-                GroupVerifier { brokers: self.brokers, progress: self.progress, calls: ReplicaCalls::new(self.brokers) };
+            let verifier = GroupVerifier {
+                brokers: self.brokers,
+                progress: self.progress,
+                calls: ReplicaCalls::new(self.brokers),
+            };
             let each = group.into_iter().map(|(topic, index, one)| verifier.verify_partition(&topic.name, index, one));
             join_all(each).await.concat()
         });

@@ -135,7 +135,8 @@ impl<'a> ReplicaCalls<'a> {
                 let partitions = of_topic.iter().map(|one| (one.partition, query(one.query)));
                 (of_topic[0].topic.as_str().into(), partitions.collect())
             }));
-            let response = self.brokers.call_broker(replica.broker, self.brokers.timeout, LIST_OFFSETS, &request).await?;
+            let response =
+                self.brokers.call_broker(replica.broker, self.brokers.timeout, LIST_OFFSETS, &request).await?;
 
             let mut answers = Answers::new();
             for topic in response.topics {
@@ -188,11 +189,14 @@ impl<'a> ReplicaCalls<'a> {
 
         // Retry, because a follower briefly rejects fetches during a leader change, which a finding of corruption can
         // trigger.
-        let query = FetchPartition { partition: replica.partition, fetch_offset, partition_max_bytes, ..Default::default() };
+        let query =
+            FetchPartition { partition: replica.partition, fetch_offset, partition_max_bytes, ..Default::default() };
         let retries = self.brokers.retries();
         loop {
             match self.fetches[usize::from(reads_committed)].ask(replica, query.clone(), &send).await {
-                Err(AttemptFailure::Refused(code)) if code.is_retriable() && !retries.is_over() => retries.pause().await,
+                Err(AttemptFailure::Refused(code)) if code.is_retriable() && !retries.is_over() => {
+                    retries.pause().await
+                }
                 outcome => return outcome,
             }
         }
