@@ -12,7 +12,7 @@ use odradek_wire::offset_commit_request::OffsetCommitRequestTopic;
 use odradek_wire::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
 use odradek_wire::{ApiKey, OffsetCommitRequest, OffsetCommitResponse, RawTaggedField, Str, own};
 
-use super::destruction::{StandaloneCommits, log_offsets_set, offsets_in};
+use super::destruction::{StandaloneCommits, log_offsets_set};
 use super::dispatch::ClientRequest;
 use super::join_group::group_client;
 use super::response::{self, Envelope};
@@ -65,17 +65,14 @@ impl Api {
 
         let group_id = request.group_id.clone();
         let mirror = committing_mirror(&request.unknown_tagged_fields);
-        let topics = request.topics.iter().map(|topic| topic.name.as_str());
-        if request.generation_id_or_member_epoch < 0
-            && mirror.is_none()
-            && StandaloneCommits::is_news(
-                &mut client.standalone_commits,
-                &group_id,
-                topics.clone(),
-                client.request_began,
-            )
-        {
-            log_offsets_set(&context, ApiKey::OffsetCommit, &group_id, offsets_in(topics));
+        if request.generation_id_or_member_epoch < 0 && mirror.is_none() {
+            let now = client.request_began;
+            for topic in &request.topics {
+                if StandaloneCommits::may_be_reset(&mut client.standalone_commits, &group_id, topic, now) {
+                    let offsets = topic.partitions.iter().map(|one| (one.partition_index, one.committed_offset));
+                    log_offsets_set(&context, ApiKey::OffsetCommit, &group_id, &topic.name, offsets);
+                }
+            }
         }
         let request = match mirror {
             Some(mirror) => GroupRequest::CommitMirrored(mirror, self.cache.image(), request),

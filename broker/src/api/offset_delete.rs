@@ -9,7 +9,7 @@ use odradek_common::{ErrorCode, PartitionIndex};
 use odradek_wire::offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic};
 use odradek_wire::{ApiKey, OffsetDeleteRequest, OffsetDeleteResponse};
 
-use super::destruction::{log_destruction, offsets_in};
+use super::destruction::log_destruction;
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
 
@@ -51,8 +51,9 @@ impl Api {
 
         request.topics.retain(|topic| !topic.partitions.is_empty());
         let group_id = request.group_id.clone();
-        if !request.topics.is_empty() {
-            let offsets = offsets_in(request.topics.iter().map(|topic| topic.name.as_str()));
+        for topic in &request.topics {
+            let partitions = Vec::from_iter(topic.partitions.iter().map(|one| one.partition_index.to_string()));
+            let offsets = format!("the offsets in {}:{}", topic.name.as_str(), partitions.join(","));
             log_destruction(&context, ApiKey::OffsetDelete, &group_id, offsets);
         }
         let outcome: HandlerOutcome<_> =

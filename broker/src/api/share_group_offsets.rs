@@ -28,7 +28,7 @@ use odradek_wire::{
     DeleteShareGroupOffsetsResponse, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, Str, own,
 };
 
-use super::destruction::{log_destruction, log_offsets_set, offsets_in};
+use super::destruction::{log_destruction, log_offsets_set};
 use super::dispatch::ClientRequest;
 use super::offset_commit::committing_mirror;
 use super::repeats::RepeatLimit;
@@ -209,14 +209,14 @@ impl Api {
 
         self.clamp_finished_ranges(&image, &mut starts).await?;
         let mirror = committing_mirror(&request.unknown_tagged_fields);
-        if mirror.is_none() && !starts.is_empty() {
-            let permitted = topics.iter().filter(|topic| !topic.topic_id.is_zero());
-            log_offsets_set(
-                context,
-                api,
-                &request.group_id,
-                offsets_in(permitted.map(|topic| topic.topic_name.as_str())),
-            );
+        if mirror.is_none() {
+            for topic in topics.iter().filter(|topic| !topic.topic_id.is_zero()) {
+                let offsets = topic.partitions.iter().filter_map(|one| {
+                    let start = starts.get(&partition_id(topic.topic_id, one.partition_index))?;
+                    Some((one.partition_index, start.offset.0))
+                });
+                log_offsets_set(context, api, &request.group_id, &topic.topic_name, offsets);
+            }
         }
         let results =
             self.groups.alter_share_offsets(&request.group_id, Vec::from_iter(starts.clone()), mirror).await?;
@@ -263,9 +263,8 @@ impl Api {
         }
 
         let ids = Vec::from_iter(asked.iter().filter_map(|(_, id)| id.clone().ok()));
-        if !ids.is_empty() {
-            let permitted = asked.iter().filter(|(_, id)| id.is_ok()).map(|(name, _)| name.as_str());
-            log_destruction(context, api, &request.group_id, offsets_in(permitted));
+        for (name, _) in asked.iter().filter(|(_, id)| id.is_ok()) {
+            log_destruction(context, api, &request.group_id, format_args!("the offsets in {}", name.as_str()));
         }
         let mut results = self.groups.delete_share_offsets(&request.group_id, ids).await?.into_iter();
         let mut topics = Vec::from_iter(asked.into_iter().map(|(name, id)| {

@@ -407,9 +407,15 @@ fn deletions_and_resets_have_an_author_in_a_private_log() -> anyhow::Result<()> 
         ] {
             cli.ok(line)?;
         }
+        let job = crate::commands::undo::consumer(cluster.bootstrap(), "job", "flink")?;
+        for offset in (100..130).chain([50]) {
+            crate::commands::undo::commit(&job, "orders", &[offset])?;
+        }
         for facts in [
-            ["admin.offsets_set", "OffsetCommit", "billing", "the offsets in orders"],
-            ["admin.destructive", "OffsetDelete", "billing", "the offsets in orders"],
+            ["admin.offsets_set", "billing", "orders", "0:0"],
+            ["admin.offsets_set", "flink", "orders", "0:101"],
+            ["admin.offsets_set", "flink", "orders", "0:50"],
+            ["admin.destructive", "OffsetDelete", "billing", "the offsets in orders:0"],
             ["admin.destructive", "DeleteGroups", "shipping", "the group"],
             ["admin.destructive", "DeleteRecords", "orders", "before the offsets 0:1"],
         ] {
@@ -418,6 +424,8 @@ fn deletions_and_resets_have_an_author_in_a_private_log() -> anyhow::Result<()> 
                 Ok(fs::read_to_string(&file)?.lines().any(|line| words().all(|word| line.contains(word))).then_some(()))
             })?;
         }
+        let log = fs::read_to_string(&file)?;
+        assert_eq!(log.lines().filter(|line| line.contains("admin.offsets_set") && line.contains("flink")).count(), 6);
         assert_eq!(fs::metadata(&file)?.permissions().mode() & 0o777, 0o640);
         cli.says("changes", 0, "not listed: deletions of records, groups and offsets")
     });

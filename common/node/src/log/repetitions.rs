@@ -58,6 +58,8 @@ impl LineBudget {
             return None;
         }
         Some(match line.field("group") {
+            // A job's many connections must not use up the lines that record a reset of its group.
+            Some(group) if line.event == "admin.offsets_set" => (hash(group), Self::new(2_000, 10_000)),
             Some(group) => (hash(group), Self::new(20, 60_000)),
             None => (hash((&line.message, &line.fields)), Self::new(5, 300_000)),
         })
