@@ -32,6 +32,7 @@ pub mod rule;
 pub mod settings;
 pub mod state;
 mod webhook;
+mod withdrawal;
 pub mod wording;
 
 use std::collections::BTreeSet;
@@ -54,6 +55,7 @@ use self::refusal::AlarmRefusal;
 use self::rule::{AlarmRule, word};
 use self::settings::{AlarmSettings, SettingsChange};
 use self::state::AlarmState;
+use self::withdrawal::WithdrawalFailure;
 use self::wording::MessageLanguage;
 use crate::links;
 use crate::state::Site;
@@ -186,13 +188,18 @@ impl Alarms {
         shared.settings.clone().ok_or_else(|| AlarmRefusal::File(shared.settings_problem.clone().unwrap_or_default()))
     }
 
-    /// Applies a change to the settings, and returns once it is on disk.
-    pub async fn change(&self, change: SettingsChange) -> Result<(), AlarmRefusal> {
+    /// Applies a change to the settings, and returns once it is on disk. Alarms are first withdrawn at a destination
+    /// that the change removes.
+    pub async fn change(&self, change: SettingsChange) -> Result<Option<WithdrawalFailure>, AlarmRefusal> {
+        let settings = self.settings().await?;
+        let state = self.0.shared.lock().state.clone();
+        let failure = withdrawal::before_change(&self.0.world, &settings, &change, &state).await?;
+
         let files = self.0.files.clone();
         let now_ms = self.0.now_ms();
         self.0.world.spawn_blocking(move || files.change_settings(&change, now_ms)).await?;
         self.0.reload().await;
-        Ok(())
+        Ok(failure)
     }
 
     /// Sends a test message, without retries. A success also ends the channel's backoff, so its queued messages follow.

@@ -20,6 +20,7 @@ use super::refusal::AlarmRefusal;
 use super::rule::{AlarmRule, RuleDraft, duration_text, word};
 use super::settings::{AlarmSettings, SettingsChange, SilenceDraft};
 use super::state::AlarmState;
+use super::withdrawal;
 use super::wording::MessageLanguage::En;
 
 #[derive(Debug, Subcommand)]
@@ -56,7 +57,7 @@ Examples:
   ODRADEK_ALARM_URL=http://alertmanager:9093 odradek console alarm add-channel pager --kind alertmanager --heartbeat 1m
   odradek console alarm add-channel night --kind mail --server mail.example.com:587 --from kafka@example.com --to ops@example.com")]
     AddChannel(ChannelDraft),
-    /// Delete a channel with its waiting messages.
+    /// Delete a channel with its waiting messages, and withdraw its alarms.
     DeleteChannel { name: String },
     /// Send a test message to a channel. Fails if a recipient misses it, or if the console's messages are stuck.
     TestChannel { name: String },
@@ -106,6 +107,7 @@ async fn execute(directory: &Path, command: AlarmCommand) -> Result<(), ClientEr
         AlarmCommand::AddChannel(draft) => SettingsChange::PutChannel(with_secrets(&draft)?),
         AlarmCommand::DeleteChannel { name } => SettingsChange::DeleteChannel(name),
     };
+    let failure = withdrawal::before_change(&world, &settings, &change, &state().unwrap_or_default()).await?;
     let changed = files.change_settings(&change, now_ms)?;
 
     let verb = |existed: bool| if existed { "replaced" } else { "added" };
@@ -124,15 +126,10 @@ async fn execute(directory: &Path, command: AlarmCommand) -> Result<(), ClientEr
         SettingsChange::DeleteChannel(name) => format!("deleted channel {name}"),
         SettingsChange::Unsilence(id) => format!("ended silence {id}"),
     };
-    let is_left = |old: &&AlarmChannel| !changed.channel(&old.name).is_ok_and(|new| new.has_same_destination(old));
-    let open = settings.channels.iter().find(is_left).map_or(0, |old| {
-        state().unwrap_or_default().engine.alarms().filter(|(_, alarm)| alarm.has_notified(old.id)).count()
-    });
-    if open == 0 {
-        return report(text);
+    if let Some(failure) = failure {
+        output::note(&format!("warning: {}", failure.text(En)));
     }
-    let alarms = odradek_client::text::counted(open, "firing alarm");
-    report(format!("{text}\nwarning: the former destination is not told of the end of {alarms}"))
+    report(text)
 }
 
 /// Sends a test message, and also reports the channel's recent failures, because a successful test does not prove that

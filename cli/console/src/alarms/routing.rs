@@ -2,7 +2,8 @@
 //!
 //! Each alarm records the channels that were told that it fires. Exactly those are told of its end, whatever has
 //! happened to the rule or the channels in between. A channel that begins to receive a rule is told of the alarms that
-//! already fire, and for one that stops receiving it, they are withdrawn.
+//! already fire, and for one that stops receiving it, they are withdrawn. `withdrawal` serves a destination that is
+//! replaced or deleted.
 
 use std::collections::BTreeMap;
 
@@ -90,11 +91,14 @@ mod tests {
 
     /// One step a second, with a restart before each. The rule, a warning at first, is breached at each step but `.`.
     /// Input: `p` adds a pager for all levels, `P` one for critical alarms, and `m` moves it to another URL. `C` makes the
-    /// rule critical, `w` a warning, and `d` deletes it. `s` is a silence of two steps, and `o` drops the audiences.
+    /// rule critical, `w` a warning, and `d` deletes it. `x` gives it to another channel alone. `s` is a silence of
+    /// two steps, and `o` drops the audiences.
     /// Output: the first letter of the change that the pager receives.
     fn run(script: &str) -> String {
         let lag = AlarmRule { duration_ms: 0, ..AlarmSettings::default().rule("lag").unwrap().clone() };
-        let mut settings = AlarmSettings { rules: vec![lag.clone()], ..Default::default() };
+        let mail = draft(ChannelKind::Mail).check("", "").unwrap();
+        let other = AlarmChannel { id: 0, name: "other".into(), ..mail };
+        let mut settings = AlarmSettings { rules: vec![lag.clone()], channels: vec![other], ..Default::default() };
         let mut saved = serde_json::to_string(&AlarmEngine::default()).unwrap();
         let mut received = String::new();
         for (second, input) in (0..).zip(script.chars()) {
@@ -105,6 +109,7 @@ mod tests {
                 'P' => Some(pager(AlarmLevel::Critical, "https://a.example")),
                 'm' => Some(pager(AlarmLevel::Info, "https://b.example")),
                 'C' => Some(SettingsChange::PutRule(AlarmRule { level: AlarmLevel::Critical, ..lag.clone() })),
+                'x' => Some(SettingsChange::PutRule(AlarmRule { channels: vec!["other".into()], ..lag.clone() })),
                 'w' => Some(SettingsChange::PutRule(lag.clone())),
                 'd' => Some(SettingsChange::DeleteRule("lag".into())),
                 's' => Some(SettingsChange::Silence(silence)),
@@ -126,7 +131,7 @@ mod tests {
             if output.is_changed {
                 saved = serde_json::to_string(&engine).unwrap();
             }
-            received.push(match &output.notifications[..] {
+            received.push(match &Vec::from_iter(output.notifications.iter().filter(|(id, _)| *id != 0))[..] {
                 [] => '_',
                 [(_, event)] => format!("{:?}", event.change).remove(0),
                 several => panic!("{several:?}"),
@@ -144,6 +149,7 @@ mod tests {
             ("PCw#.", "_FW__"),
             ("pC#.", "FF_R"),
             ("pP.", "FW_"),
+            ("px#.", "FW__"),
             ("pm#.", "FF_R"),
             ("#pd", "_FW"),
             ("#sp.", "____"),

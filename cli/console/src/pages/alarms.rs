@@ -336,6 +336,10 @@ fn quoted(words: &[String]) -> String {
 }
 
 async fn apply_change(v: &Visit, change: SettingsChange, flash: impl ToHtml) -> PageResult<Done> {
-    v.console.alarms.change(change).await.map_err(|refusal| refused(v, refusal))?;
-    Ok(Done::new(links::alarms(), flash))
+    let failure = v.console.alarms.change(change).await.map_err(|refusal| refused(v, refusal))?;
+    let done = Done::new(links::alarms(), flash);
+    Ok(match failure {
+        Some(failure) => done.partly(failure.text(language(v))),
+        None => done,
+    })
 }

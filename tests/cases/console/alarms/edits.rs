@@ -27,9 +27,7 @@ fn a_pager_hears_the_start_and_the_end_and_its_failure_is_on_the_overview() {
         console.wait_for("/", "1 alarm is firing")?;
         alarm("json", "add-channel pager --kind json --level critical")?;
         hooks.wait_for("/json", "[CRITICAL] Odradek shop: big")?;
-        let form = console.get("/alarms/save-channel?kind=json&channel=pager")?;
-        let other = format!("http://{}/other/", hooks.address);
-        console.submit(&form, "Preview", &[("url", &other)])?.expect("not told of the end of 1 firing alarm")?;
+        former_destinations_hear_the_end(&console, &hooks, &alarm)?;
         rule("1kB", "warning")?;
         hooks.wait_for("/json", "[WITHDRAWN] Odradek shop: big")?;
 
@@ -55,4 +53,29 @@ fn a_pager_hears_the_start_and_the_end_and_its_failure_is_on_the_overview() {
         ensure!(!page.expect("Redirects are not followed")?.text().contains("Nothing needs you"), "{page}");
         Ok(())
     });
+}
+
+/// `alarm` runs a command, with the given path of `hooks` as the channel's URL. The rule `big` is firing.
+fn former_destinations_hear_the_end(
+    console: &Console,
+    hooks: &MockReceiver,
+    alarm: &dyn Fn(&str, &str) -> Result<String>,
+) -> Result<()> {
+    let firing = "[CRITICAL] Odradek shop: big";
+    let withdrawn = "[WITHDRAWN] Odradek shop: big";
+    alarm("first", "add-channel spare --kind json")?;
+    hooks.wait_for("/first", firing)?;
+    let form = console.get("/alarms/save-channel?kind=json&channel=spare")?;
+    let second = format!("http://{}/second/", hooks.address);
+    console.confirm(&console.submit(&form, "Preview", &[("url", &second)])?, "")?;
+    hooks.wait_for("/first", withdrawn)?;
+    hooks.wait_for("/second", firing)?;
+
+    alarm("dingtalk", "add-channel spare --kind dingtalk")?;
+    hooks.wait_for("/second", withdrawn)?;
+    hooks.wait_for("/dingtalk", firing)?;
+    hooks.set_refusing(true);
+    let page = console.confirm(&console.get("/alarms/delete-channel?name=spare")?, "spare")?;
+    page.expect("The channel is deleted")?.expect("could not be withdrawn at the former destination")?;
+    Ok(())
 }

@@ -219,8 +219,6 @@ impl Action for SaveChannel {
             preview = preview.effect(Tone::Plain, v.t("secrets", "机密"), text);
         }
 
-        let left = earlier.filter(|earlier| !earlier.has_same_destination(&channel));
-        let preview = preview.effects(left.and_then(|earlier| unended_alarms(v, earlier)));
         Ok(match earlier {
             Some(earlier) => preview.effect(Tone::Warn, v.t("replaces", "替换"), destination(v, earlier)).undo(
                 v.t("The old URL and secret are not kept; enter them again.", "旧的地址和密钥不会保留，需重新填写。"),
@@ -232,18 +230,6 @@ impl Action for SaveChannel {
     async fn apply(v: &Visit, change: SettingsChange) -> PageResult<Done> {
         apply_change(v, change, v.t("The channel is saved. Test it below.", "渠道已保存，可在下方测试。")).await
     }
-}
-
-/// Warns of the alarms that stay open at a channel's destination, which is about to be forgotten.
-fn unended_alarms(v: &Visit, channel: &AlarmChannel) -> Option<ActionEffect> {
-    let open = visibility::view(v).state.engine.alarms().filter(|(_, alarm)| alarm.has_notified(channel.id)).count();
-    let alarms = v.counted(open, "firing alarm", "个正在触发的告警");
-    let text = tr!(
-        v,
-        "The present destination is not told of the end of {alarms}.",
-        "当前的接收方不会收到 {alarms}的结束通知。"
-    );
-    (open > 0).then(|| ActionEffect::warn(v.t("alarms", "告警"), text))
 }
 
 fn fields(v: &Visit, kind: ChannelKind, earlier: Option<&AlarmChannel>) -> Html {
@@ -368,7 +354,6 @@ impl Action for DeleteChannel {
         Ok(preview_of(v, &settings, SettingsChange::DeleteChannel(name.clone()), headline)?
             .effect(tone(orphans), v.t("rules", "规则"), tr!(v, "{rules} only channel.", "{rules}将失去唯一的渠道。"))
             .effect(tone(waiting), v.t("messages", "消息"), tr!(v, "{messages} discarded.", "{messages}将被丢弃。"))
-            .effects(unended_alarms(v, channel))
             .undo(v.t(
                 "Add the channel again. Its URL and secret are not kept.",
                 "可重新添加该渠道，但地址和密钥不会保留。",
