@@ -269,6 +269,15 @@ pub mod tests {
     }
 
     #[test]
+    fn a_refused_login_does_not_blame_the_brokers() {
+        let rule = AlarmSettings::default().rule("unreachable").unwrap().clone();
+        let subjects = vec![EventSubject { name: String::new(), value: crate::alarms::readings::REFUSED }];
+        let event = AlarmEvent { rule, subjects, ..lagging(&[""]) };
+        let text = AlarmMessage::of(&event, &origin(), MessageLanguage::En, &|_, _| None).text();
+        assert!(text.contains("Condition: the console cannot read the cluster") && !text.contains("respond"), "{text}");
+    }
+
+    #[test]
     fn a_late_group_has_its_reason_and_its_link() {
         let event = lagging(&["a b"]);
         let text =

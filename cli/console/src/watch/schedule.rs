@@ -256,8 +256,12 @@ impl<'a> ReadingSchedule<'a> {
                     Some((outage.clone(), quorum.into_iter().chain([ClusterPart::Brokers]).collect()));
             }
             match (&earlier, &gap) {
-                (None, Some(error)) => tracing::warn!(event = "console.cluster_lost", %error, "no broker responds"),
-                (Some(_), None) => tracing::info!(event = "console.cluster_found", "a broker responds again"),
+                (None, Some(error)) => {
+                    tracing::warn!(event = "console.cluster_lost", %error, "the console cannot read the cluster")
+                }
+                (Some(_), None) => {
+                    tracing::info!(event = "console.cluster_found", "the console can read the cluster again")
+                }
                 _ => {}
             }
         } else if let Some((_, unread)) = &mut readings.ending_outage {
