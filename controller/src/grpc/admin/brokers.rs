@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use odradek_client::relay::status::status_of_state;
-use odradek_common::BrokerId;
 use odradek_common::security::{Operation, Resource};
+use odradek_common::{BrokerId, ErrorCode};
 use odradek_controller_core::decommission::{self, DecommissionProgress};
 use odradek_controller_core::{ApiError, guards, queries};
 use odradek_operations::cluster::balance::disk_listing;
@@ -131,11 +131,18 @@ pub async fn watch_decommission(
     request: proto::WatchDecommissionRequest,
 ) -> Result<BoxStream<proto::DecommissionProgress>, Status> {
     let id = BrokerId(request.broker_id());
-    // A decommission can be complete before its watch begins. Only the history tells that from a mistyped ID.
-    if let Err(unknown) = decommission::progress(&call.image, id) {
-        let api = call.api.clone();
-        if !call.api.world.spawn_blocking(move || was_unregistered(&api, id)).await {
-            return Err(status_of_state(&unknown));
+    match decommission::progress(&call.image, id) {
+        Ok(progress) if progress.is_decommissioning => {}
+        Ok(_) => {
+            let message = format!("broker {} is not being decommissioned; DecommissionBroker begins that", id.0);
+            return Err(status_of_state(&ApiError::new(ErrorCode::InvalidRequest, message)));
+        }
+        // A decommission can be complete before its watch begins. Only the history tells that from a mistyped ID.
+        Err(unknown) => {
+            let api = call.api.clone();
+            if !call.api.world.spawn_blocking(move || was_unregistered(&api, id)).await {
+                return Err(status_of_state(&unknown));
+            }
         }
     }
     Ok(lists::progress::<proto::WatchDecommissionRequest>(call.api, move |image| {

@@ -109,10 +109,12 @@ fn a_call_that_achieves_nothing_fails_with_a_code_that_says_why() {
         assert_fails(ask(node, reset("biling", "", ResetKind::Latest, 0)), Code::NotFound, "GROUP_ID_NOT_FOUND");
         assert_eq!(committed(cluster, "billing")?, Some(0));
 
-        let progress = read_all(node, async |mut client| {
-            client.watch_decommission(message!(WatchDecommissionRequest { broker_id: 7 })).await
-        });
-        assert_fails(progress, Code::NotFound, "BROKER_ID_NOT_REGISTERED");
+        for (broker_id, code, reason) in
+            [(7, Code::NotFound, "BROKER_ID_NOT_REGISTERED"), (1, Code::FailedPrecondition, "INVALID_REQUEST")]
+        {
+            let request = WatchDecommissionRequest { broker_id: Some(broker_id), ..Default::default() };
+            assert_fails(read_all(node, async |mut client| client.watch_decommission(request).await), code, reason);
+        }
         Ok(())
     });
 }

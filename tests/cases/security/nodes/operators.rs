@@ -122,7 +122,7 @@ fn checks(log_dir: &str) -> Vec<MethodCheck> {
         check(&[(Alter, CLUSTER)], "NotFound", message!(DecommissionBrokerRequest { broker_id: 9 })),
         check(&[(Alter, CLUSTER)], "NotFound", message!(RecommissionBrokerRequest { broker_id: 9 })),
         check(&[(Describe, CLUSTER)], OK, message!(DescribeDecommissionRequest { broker_id: 1 })),
-        check(&[(Describe, CLUSTER)], OK, message!(WatchDecommissionRequest { broker_id: 1 })),
+        check(&[(Describe, CLUSTER)], "is not being decommissioned", message!(WatchDecommissionRequest { broker_id: 1 })),
         check(&[(Describe, CLUSTER)], "orders", DescribeLogDirsRequest::default()),
         check(&[(Alter, CLUSTER)], NO_ERROR, message!(AlterReplicaLogDirsRequest { broker_id: 1, path: log_dir, partitions: first() })),
         check(&[(Alter, CLUSTER)], "ELECTION_NOT_NEEDED", message!(ElectLeadersRequest { election_type: 0, partitions: first() })),
