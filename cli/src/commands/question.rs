@@ -47,12 +47,16 @@ pub fn confirm(preview: Page, question: &str) -> Result<(), ClientError> {
     }
 }
 
+/// Says why a count is an upper bound. An exact one would need a scan of the log.
+pub const COUNTS_NOTE: &str = "The counts include any transaction markers, and aborted or compacted records.";
+
 /// Describes the records that a change would delete, and the groups that have not read them yet.
 pub fn lost_records(loss: &RecordLoss) -> Vec<String> {
     let size = loss.bytes.map(|bytes| format!(", {} on all replicas", output::bytes(bytes))).unwrap_or_default();
     let mut lines = Vec::new();
     if loss.records > 0 {
         lines.push(format!("This deletes up to {}{size}.", counted(loss.records as usize, "record")));
+        lines.push(COUNTS_NOTE.to_owned());
     } else if loss.is_nothing() {
         lines.push("This deletes no existing records.".to_owned());
     }

@@ -162,7 +162,7 @@ fn preview(report: &RecordDeletionReport<'_>) -> Page {
     };
     let table = Table::new(&["PARTITION", "DELETES", "KEEPS", "NEW LOG START"], report.partitions.iter().map(row));
     let losses = report.loss.iter().flat_map(question::losing_groups);
-    Page::from(table).line(format!("This deletes up to {}.", report.extent())).lines(losses)
+    Page::from(table).line(format!("This deletes up to {}.", report.extent())).line(question::COUNTS_NOTE).lines(losses)
 }
 
 fn text(deleted: &RecordDeletionReport<'_>) -> Page {

@@ -65,7 +65,10 @@ fn amount(v: &Reader, loss: &RecordLoss, is_retention: bool) -> Option<ActionEff
     let note = if is_retention {
         v.t("Brokers delete whole segments, within minutes.", "Broker 会在几分钟内按整段删除。")
     } else {
-        v.t("The counts include transaction markers and compacted records.", "计数包含事务标记和已被压缩掉的记录。")
+        v.t(
+            "The counts include any transaction markers, and aborted or compacted records.",
+            "计数包含事务标记，以及已中止或已被压缩掉的记录。",
+        )
     };
     Some(ActionEffect::bad(tag, html! { b { (text) } }).note(note))
 }
