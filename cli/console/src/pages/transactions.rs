@@ -74,8 +74,8 @@ async fn list(v: &Visit) -> PageResult {
     let gap = snapshot.outage().or(snapshot.gap(ClusterPart::Transactions));
 
     let lead = v.t(
-        "Consumers with read_committed stop at the first record of an open transaction. A group that has never committed an offset may wait there too, although it is not listed.",
-        "使用 read_committed 的消费者会停在未结束事务的第一条记录处。从未提交过位移的消费组也可能在此等待，但不会列出。",
+        "Consumers with read_committed stop at the first record of an open transaction. A group without a commit is listed only if no record precedes the transaction.",
+        "使用 read_committed 的消费者会停在未结束事务的第一条记录处。尚无提交的消费组，仅当该事务之前没有任何记录时才会列出。",
     );
     Ok(Page::new(v.t("Transactions", "事务"), headline(v, &snapshot)).lead(lead).body(html! {
         (tabs(v, "/transactions"))

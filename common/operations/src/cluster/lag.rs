@@ -22,7 +22,7 @@ use odradek_proto::admin::{self as proto, DescribeGroupResponse, GroupListing, G
 use odradek_wire::own;
 
 use super::BrokerClient;
-use crate::insight::group_watch::{GroupWatch, LogFacts, has_commits};
+use crate::insight::group_watch::{GroupWatch, LogFacts};
 use crate::insight::lag::{GroupFacts, GroupLag, OpenTransaction, OpenTransactions, earliest_position};
 
 const FETCHES_AT_ONCE: usize = 4;
@@ -90,9 +90,8 @@ impl LagSurvey {
         let collect = async |relay: &Relay| {
             survey.describe(relay, named, is_chosen).await?;
             survey.described_at = world.instant();
-            let dated =
-                survey.described.values_mut().filter(|group| !named.is_empty() || group.offsets.iter().any(is_unread));
-            let dated = dated.collect();
+            let mut dated = Vec::from_iter(survey.described.values_mut());
+            dated.retain(|group| !named.is_empty() || group.offsets.iter().any(is_unread));
             survey::add_histories(relay, dated).await;
             observed_ms = survey.add_ages(relay, earlier).await;
             Ok::<_, ClientError>(open_transactions(relay, &survey.described).await)
@@ -214,8 +213,7 @@ impl LagSurvey {
     }
 
     fn open_offsets(&self) -> impl Iterator<Item = &GroupOffset> {
-        let judged = self.described.values().filter(|group| has_commits(group));
-        judged.flat_map(|group| &group.offsets).filter(|one| is_open(one))
+        self.described.values().flat_map(|group| &group.offsets).filter(|one| is_open(one))
     }
 
     /// Reads again the committed offsets that have newly fallen below their log start offset, to avoid reporting a
@@ -347,10 +345,8 @@ async fn find_reached(relay: &Relay, open: &mut OpenTransactions, groups: &BTree
     let before = groups.values().flat_map(|group| &group.offsets).filter_map(|one| {
         let end = open.get(&(one.topic.clone(), one.partition))?.first_offset;
         let committed = earliest_position(one).filter(|position| *position < end)?;
-        Some((
-            (partition(one), committed),
-            GroupOffset { committed: Some(committed), log_end: Some(end), ..one.clone() },
-        ))
+        let stretch = GroupOffset { committed: Some(committed), log_end: Some(end), ..one.clone() };
+        Some(((partition(one), committed), stretch))
     });
     let before = BTreeMap::from_iter(before);
     let (found, _) = next_timestamps(relay, before.values().collect(), Isolation::ReadCommitted).await;

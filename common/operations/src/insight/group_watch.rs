@@ -85,7 +85,7 @@ impl GroupWatch {
         let stored =
             BTreeMap::from_iter(stored.map(|due| ((&*due.topic, due.partition, due.committed), due.first_due)));
 
-        for offset in group.offsets.iter_mut().filter(|_| commits) {
+        for offset in &mut group.offsets {
             let key = (offset.topic.clone(), offset.partition);
             let known = earlier.remove(&key);
             let (Some(log), Some(log_end)) = (facts(offset), offset.log_end) else {
@@ -109,6 +109,9 @@ impl GroupWatch {
             let first_due = missed.as_ref().map(|missed| missed.start).or(committed);
             let position = ReadPosition { committed: first_due, log_start: log.log_start, log_end };
             offset.uncommitted = (committed.is_none() && !is_share).then(|| position.retained());
+            if !commits {
+                continue;
+            }
 
             let standing = if offset.delayed.is_some() {
                 // Only the leader knows when a delayed record became due, so use its figures.

@@ -290,13 +290,11 @@ fn deleted(partitions: &[JudgedPartition<'_>], count: fn(&PartitionStanding) -> 
 /// Returns the most serious uncertainty about the time lag: a committed offset beyond the log end, or else the
 /// partition whose oldest unread record may be oldest.
 fn doubt(partitions: &[JudgedPartition<'_>]) -> Option<LagDoubt> {
-    let beyond = partitions.iter().find_map(|(offset, _)| {
-        let (committed, log_end) = offset.committed.zip(offset.log_end).filter(|(committed, end)| committed > end)?;
-        let cause = DoubtCause::BeyondEnd { committed, log_end };
-        Some(LagDoubt { topic: offset.topic.clone(), partition: offset.partition, cause })
-    });
-    if beyond.is_some() {
-        return beyond;
+    for (offset, _) in partitions {
+        if let Some((committed, log_end)) = offset.committed.zip(offset.log_end).filter(|(at, end)| at > end) {
+            let cause = DoubtCause::BeyondEnd { committed, log_end };
+            return Some(LagDoubt { topic: offset.topic.clone(), partition: offset.partition, cause });
+        }
     }
     let doubtful = partitions.iter().filter(|(_, it)| it.waiting > 0 && !it.age.is_exact() && it.lost <= Some(0));
     let (offset, standing) = doubtful.max_by_key(|(_, it)| (it.age.max_ms.unwrap_or(i64::MAX), it.waiting))?;
@@ -329,12 +327,16 @@ impl GroupFacts<'_> {
             let is_held = !one.member_id.is_empty();
             (one.log_end.is_none(), is_late(it) && is_held, is_late(it), it.waiting > 0, one.lag_ms, one.lag)
         });
-        let Some((worst, standing)) = worst.filter(|_| has_commits(group)) else {
+        lag.reached_producers = group.offsets.iter().filter_map(|one| Some(self.reached(one)?.producer_id)).collect();
+        let Some((worst, standing)) = has_commits(group).then_some(worst).flatten() else {
+            if let Some((one, open)) = group.offsets.iter().find_map(|one| Some((one, self.reached(one)?))) {
+                lag.topic = Some(one.topic.clone());
+                lag.reason = LagReason::OpenTransaction(open.clone());
+            }
             return GroupLag { is_loss_known: true, ..lag };
         };
 
-        let read: BTreeSet<_> =
-            group.offsets.iter().filter(|it| !it.member_id.is_empty()).map(|it| &it.topic).collect();
+        let read = BTreeSet::from_iter(self.assigned().map(|one| &one.topic));
         partitions.retain(|(one, _)| read.is_empty() || read.contains(&one.topic));
         lag.loss = deleted(&partitions, |standing| standing.lost.unwrap_or(0));
         lag.deleted_on_request = deleted(&partitions, |standing| standing.skipped);
@@ -360,7 +362,6 @@ impl GroupFacts<'_> {
         lag.is_loss_open =
             group.history.as_ref().and_then(|history| history.open_losses).map_or(is_held, |open| open > 0);
         lag.recent_rebalances = if is_late(standing) { self.recent_rebalances(now_ms) } else { None };
-        lag.reached_producers = group.offsets.iter().filter_map(|one| Some(self.reached(one)?.producer_id)).collect();
         lag.idle_since_ms = self.idle_since_ms();
         lag.is_throw_away = self.lifetime_ms().is_some_and(|lifetime_ms| lifetime_ms < THROW_AWAY_MS);
         lag
@@ -806,6 +807,8 @@ mod tests {
         let first = &mut fresh.offsets[0];
         (first.committed, first.lag, first.uncommitted) = (None, None, Some(100));
         assert_eq!(why(&fresh, None), "open transaction of pay-3 for 3 s", "its log starts at the transaction");
+        fresh.offsets.truncate(1);
+        assert_eq!(why(&fresh, None), "open transaction of pay-3 for 3 s", "the group has no commit at all");
     }
 
     #[test]

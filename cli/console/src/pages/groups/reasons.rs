@@ -5,6 +5,9 @@ use odradek_operations::insight::queue::{QueueEvent, QueueTotals};
 
 use crate::prelude::*;
 
+const NO_LEADER: &str = "LEADER_NOT_AVAILABLE";
+const UNCONFIRMED_END: &str = "OFFSET_NOT_AVAILABLE";
+
 /// Returns the part of a headline that follows the group's name, such as
 /// `is 14 minutes behind because it has no members`.
 pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
@@ -58,10 +61,10 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
         LagReason::CaughtUp => return v.t("has read everything", "已读完所有记录").to_owned(),
         LagReason::NoCommits => return v.t("has not committed any offset", "尚未提交任何位移").to_owned(),
         LagReason::Reading => return v.t("keeps up", "没有落后").to_owned(),
-        LagReason::Unavailable { error, .. } if has_no_leader(error) => {
+        LagReason::Unavailable { error, .. } if error == NO_LEADER => {
             v.t(" because a partition has no leader", "，因为有分区没有 leader")
         }
-        LagReason::Unavailable { error, .. } if has_unconfirmed_end(error) => {
+        LagReason::Unavailable { error, .. } if error == UNCONFIRMED_END => {
             return v
                 .t("has an unknown lag because too few replicas are in sync", "的积压未知，因为同步副本不足")
                 .to_owned();
@@ -89,9 +92,9 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
             tr!(v, "at least {span}", "至少 {span}")
         }
         (Some(age), _) => v.span_words(age),
-        _ if lag.reason == LagReason::Uncommitted => return tr!(v, "may be lagging{cause}", "可能落后{cause}"),
-        (None, Some(records)) => v.counted(records, "record", "条记录"),
-        (None, None) => return tr!(v, "is held up{cause}", "受阻{cause}"),
+        (None, Some(records)) if lag.reason != LagReason::Uncommitted => v.counted(records, "record", "条记录"),
+        _ if matches!(lag.reason, LagReason::Unavailable { .. }) => return tr!(v, "is held up{cause}", "受阻{cause}"),
+        _ => return tr!(v, "may be lagging{cause}", "可能落后{cause}"),
     };
     tr!(v, "is {distance} behind{cause}", "落后 {distance}{cause}")
 }
@@ -101,14 +104,6 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
 pub(super) fn at_most(v: &Reader, offsets: i64) -> String {
     let records = v.counted(offsets, "record", "条记录");
     if offsets == 1 { records } else { tr!(v, "up to {records}", "最多 {records}") }
-}
-
-fn has_no_leader(error: &str) -> bool {
-    error == "LEADER_NOT_AVAILABLE"
-}
-
-fn has_unconfirmed_end(error: &str) -> bool {
-    error == "OFFSET_NOT_AVAILABLE"
 }
 
 /// Explains a group's lag. It covers, in this order, any deleted records, any uncertainty in the measurement, the
@@ -275,12 +270,12 @@ fn reason(v: &Reader, lag: &GroupLag) -> String {
         LagReason::Standalone { committed_at_ms, observed_ms } => standalone(v, *committed_at_ms, *observed_ms),
         LagReason::NoCommits => v.t("Without a commit, the lag is unknown.", "尚无提交，无法得知积压。").to_owned(),
         LagReason::Reading => v.t("This lag is normal between two commits.", "这是两次提交之间的正常积压。").to_owned(),
-        LagReason::Unavailable { partition, error } if has_no_leader(error) => tr!(
+        LagReason::Unavailable { partition, error } if error == NO_LEADER => tr!(
             v,
             "Partition {partition} of {topic} has no leader that responds.",
             "{topic} 的分区 {partition} 没有可响应的 leader。"
         ),
-        LagReason::Unavailable { partition, error } if has_unconfirmed_end(error) => tr!(
+        LagReason::Unavailable { partition, error } if error == UNCONFIRMED_END => tr!(
             v,
             "The end of partition {partition} of {topic} is unknown until enough replicas are in sync with its new leader.",
             "在足够多的副本与新 Leader 同步之前，{topic} 分区 {partition} 的末尾位置未知。"
@@ -330,8 +325,8 @@ fn reason(v: &Reader, lag: &GroupLag) -> String {
             let age = age.map(|age| tr!(v, ", open for {age}", "（已持续 {age}）")).unwrap_or_default();
             tr!(
                 v,
-                "The group has read {topic} up to offset {offset}, where a transaction of {owner} begins{age}.",
-                "该组已读到 {topic} 的位移 {offset}，{owner} 的事务从此处开始{age}。"
+                "With read_committed, the group stops at offset {offset} of {topic}, where a transaction of {owner} begins{age}.",
+                "使用 read_committed 时，该组停在 {topic} 的位移 {offset}，{owner} 的事务从此处开始{age}。"
             )
         }
         LagReason::Held { records } => {
