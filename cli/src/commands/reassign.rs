@@ -248,9 +248,6 @@ async fn run(context: &Context, command: ReassignRunArgs) -> Result<(), ClientEr
     };
     if command.throttle.is_none() {
         pace::warn_of_throttle(moves::inherited_throttle(context, &reassignments).await);
-    } else if let running @ 1.. = moves::sharing_throttle(context).await {
-        let running = output::counted(running, "running move");
-        output::note(&format!("warning: this throttle also applies to {running}, and replaces any earlier rate"));
     }
     if command.dry_run {
         return preview(context, &reassignments, &to_disks, options).await;

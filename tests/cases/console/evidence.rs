@@ -49,6 +49,7 @@ fn a_stopped_group_stays_late_after_a_restart(console: &Console, cluster: &Clust
 
     // The group has read 7 of the 10 records in one partition, and has no offset in the other.
     cli.says("topic delete orders --dry-run", 0, "Group billing loses up to 13 unread records")?;
+    cli.says("topic delete orders --dry-run", 0, "The counts include any transaction markers")?;
     let preview = console.get("/topics/empty?name=orders")?;
     preview.expect("Up to 13 records")?.expect("Up to 20 records are deleted")?.expect("keeps its disk space")?;
     ensure!(!preview.text().contains("frees"), "{preview}");
@@ -103,8 +104,17 @@ fn a_reader_waits_after_aborted_records(console: &Console, cluster: &Cluster) ->
     cluster.cli().says("group lag waiting", 0, "open transaction of payments")?;
     cluster.cli().says("group lag reading", 0, "no members")?;
     console.wait_for("/groups", "reading")?;
-    console.get("/transactions")?.expect("never committed an offset may wait there too")?;
-    console.wait_for("/transactions/transaction?id=payments", "2 groups").map(drop)
+    console.wait_for("/transactions/transaction?id=payments", "2 groups")?;
+
+    // A new topic begins with the open transaction, so its reader has nothing to commit.
+    cluster.client().create_topic(&NewTopic::new("refunds", 1, 1))?;
+    producer.send(BaseRecord::<(), _>::to("refunds").payload("due")).map_err(|(error, _)| error)?;
+    producer.flush(LIMIT)?;
+    let _reader = member(bootstrap, "newcomer", "test", "refunds")?;
+    cluster.cli().says("group lag newcomer", 0, "open transaction of payments")?;
+    console.wait_for("/transactions", "newcomer")?;
+    console.wait_for("/groups/group?name=newcomer", "may be lagging, at an open transaction")?;
+    console.wait_for("/transactions/transaction?id=payments", "3 groups").map(drop)
 }
 
 #[test]
@@ -118,8 +128,7 @@ fn throttles_are_shown_as_they_are_in_force() {
         (0..8).try_for_each(|_| client.produce("large", 0, &values("large", 1, 500_000)).map(drop))?;
 
         cli.ok("reassign run large:0=3,2 --throttle 1KiB/s")?;
-        let replaced = "also applies to 1 running move";
-        cluster.cli().says("reassign run free:0=1,2 --throttle 50MiB/s --dry-run", 0, replaced)?;
+        a_second_move_keeps_the_rate_of_the_first(&console, cluster)?;
         cli.ok("reassign cancel large:0")?;
         wait_for("the preferred leader is as before", LIMIT, || {
             let metadata = client.metadata(Some(&["large"]))?;
@@ -147,6 +156,21 @@ fn throttles_are_shown_as_they_are_in_force() {
         ensure!(!configs.contains("throttled"), "{configs}");
         a_decommission_does_what_its_dry_run_says(&console, cluster)
     });
+}
+
+fn a_second_move_keeps_the_rate_of_the_first(console: &Console, cluster: &Cluster) -> Result<()> {
+    let cli = cluster.broker_cli();
+    let refusal =
+        "--throttle 1KiB/s, or first change the rate of the running moves with `odradek reassign throttle 50MiB/s`";
+    cli.says("reassign run free:0=1,2 --throttle 50MiB/s", 1, refusal)?;
+    cluster.cli().says("reassign run free:0=1,2 --throttle 50MiB/s --dry-run", 1, refusal)?;
+    let form = console.get("/cluster/moves/partition?name=free&partition=0")?;
+    let preview = console.submit(&form, "Preview", &[("replicas", "1, 2"), ("throttle", "50MiB/s")])?;
+    preview.expect("A running move is throttled to 1 KiB/s on broker 1")?;
+    cli.says("config get broker/1", 0, "1024")?;
+
+    cluster.cli().says("reassign run free:0=1,2 --throttle 1KiB/s --dry-run", 0, "would begin")?;
+    cluster.cli().says("reassign run large:0=3,2 --throttle 2KiB/s --dry-run", 0, "would begin")
 }
 
 fn a_decommission_does_what_its_dry_run_says(console: &Console, cluster: &Cluster) -> Result<()> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_operations::cluster::facts::MinIsr;
 use odradek_operations::cluster::partitions::moves::{self, MoveOptions};
-use odradek_operations::cluster::partitions::throttle::{self, ThrottleReach};
+use odradek_operations::cluster::partitions::throttle::{self, ThrottleConflict, ThrottlePlan, ThrottleReach};
 use odradek_operations::undo::readable_value;
 use odradek_proto::admin::{DiskOutlook, PartitionOutcome, PlannedMove, Reassignment};
 
@@ -68,6 +68,11 @@ impl MovePlan {
         effects
     }
 
+    /// An error gives `None`, because the start checks again.
+    async fn throttle_conflict(&self, chosen: &TopicSelection) -> Option<ThrottleConflict> {
+        ThrottlePlan::read(&chosen.client, &self.requests().0, self.rate?).await.ok()?.conflict
+    }
+
     /// Builds the preview, to which the caller adds the equivalent command. `chosen` must contain the topics of all
     /// moves.
     pub async fn preview(self, v: &Visit, chosen: &TopicSelection, headline: Html) -> Preview<Self> {
@@ -81,18 +86,8 @@ impl MovePlan {
         };
         let pace = inherited.map(|reach| throttle_effect(v, reach)).or_else(|| sum.pace(v, self.rate));
         let mut effects = sum.effects(v, &chosen.snapshot, pace);
-        if self.rate.is_some()
-            && let running @ 1.. = moves::sharing_throttle(&chosen.client).await
-        {
-            let running = v.counted(running, "running move", "个进行中的迁移");
-            let text = tr!(
-                v,
-                "This throttle also applies to {running}, and replaces any earlier rate.",
-                "此限速同样适用于 {running}，并取代之前的速率。"
-            );
-            effects.push(ActionEffect::warn(v.t("throttle", "限速"), text));
-        }
         effects.extend(self.effects_by_controllers(v, chosen).await);
+        let conflict = self.throttle_conflict(chosen).await;
 
         let topics = BTreeSet::from_iter(self.moves.iter().map(|one| one.topic.as_str()));
         let ids: Vec<_> = topics.iter().filter_map(|name| Some(chosen.topic(name)?.id)).collect();
@@ -106,6 +101,16 @@ impl MovePlan {
 
         if is_empty {
             return preview.refuse(v.t("No replica has to move.", "没有需要迁移的副本。"));
+        }
+        if let Some(ThrottleConflict { broker, rate }) = conflict {
+            let rate = v.byte_rate(rate);
+            let text = tr!(
+                v,
+                "A running move is throttled to {rate} on broker {broker}, which has one rate for all moves. Enter that rate.",
+                "一个进行中的迁移在 Broker {broker} 上限速为 {rate}，而每个 Broker 的所有迁移共用一个速率。请填写该速率。"
+            );
+            let change = v.t("Or first change the throttle of the running moves.", "或先修改进行中迁移的限速。");
+            return preview.refuse(html! { (text) " " a href=(Url::new(MOVES)) { (change) } });
         }
         let undo = v.t(
             "Cancel the moves while they run. Afterwards, move the replicas back.",

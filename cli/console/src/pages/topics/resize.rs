@@ -172,11 +172,13 @@ impl Action for ChangeReplicas {
             say!(v, { "Keep " (count) " of each partition of " (name) }, { "为 " (name) " 的每个分区保留 " (count) });
         let flags = ["--replication-factor", &factor.to_string()];
         let preview = plan.preview(v, &chosen, headline).await.back(chosen.home());
-        let preview = preview.command(v.console.command_on(&["topic", "alter"], &[&topic.name], &flags));
-        Ok(match rate {
-            Some(rate) => preview.command(v.console.command(["reassign", "throttle", &rate_word(rate)])),
-            None => preview,
-        })
+        let Some(rate) = rate.map(rate_word) else {
+            return Ok(preview.command(v.console.command_on(&["topic", "alter"], &[&topic.name], &flags)));
+        };
+        let selection = format!("--topic={}", topic.name);
+        let planning = v.console.command(["reassign", "plan", &selection, flags[0], flags[1], "--output", "json"]);
+        let run = v.console.command(["reassign", "run", "--plan", "-", "--throttle", &rate]);
+        Ok(preview.command(format!("{planning} | {run}")))
     }
 
     async fn apply(v: &Visit, plan: Self::Plan) -> PageResult<Done> {

@@ -11,7 +11,7 @@ use odradek_proto::admin::{
 use odradek_wire::{DescribeClusterRequest, own};
 use prost::Message;
 
-use super::throttle::{self, PartitionCopy, ThrottleReach};
+use super::throttle::{PartitionCopy, ThrottlePlan, ThrottleReach};
 use crate::Client;
 use crate::cluster::{BrokerClient, ClusterAdmin};
 
@@ -76,11 +76,15 @@ pub async fn preview(
     if moves.is_empty() {
         return Ok(AlterReassignmentsResponse::default());
     }
+    if let Some(rate) = options.rate {
+        ThrottlePlan::read(client, moves, rate).await?.check()?;
+    }
     let request = AlterReassignmentsRequest { validate_only: true, ..options.request(moves) };
     client.controllers("reassign run --dry-run").await?.call("reassignments", request).await
 }
 
 /// Sets the throttle, if there is one, and then starts the reassignments. Returns the outcome of each partition.
+/// Fails if the throttle would change the rate of a running move.
 pub async fn start(
     client: &Client,
     moves: &[Reassignment],
@@ -88,7 +92,7 @@ pub async fn start(
 ) -> Result<Vec<PartitionOutcome>, ClientError> {
     let mut admin = client.admin()?;
     if let Some(rate) = options.rate {
-        throttle::set(&mut admin, &mut client.brokers().await?, moves, rate).await?;
+        ThrottlePlan::read(client, moves, rate).await?.apply(&mut admin, &mut client.brokers().await?).await?;
     }
     alter(&mut admin, moves, options).await
 }
@@ -101,13 +105,6 @@ pub async fn inherited_throttle(client: &Client, moves: &[Reassignment]) -> Opti
         targets: Some(&one.replicas),
     });
     ThrottleReach::inherited(client, &Vec::from_iter(copies)).await
-}
-
-/// Returns the number of running moves whose rate a new throttle replaces, because a broker has only one. It is only for
-/// a warning, so an error gives 0.
-pub async fn sharing_throttle(client: &Client) -> usize {
-    let Ok(mut admin) = client.admin() else { return 0 };
-    ongoing(&mut admin, &[]).await.unwrap_or_default().iter().filter(|one| !one.adding.is_empty()).count()
 }
 
 /// Cancels the moves of these topics and partitions. Returns the outcome of each.

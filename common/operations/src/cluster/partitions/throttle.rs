@@ -3,17 +3,20 @@
 //! A throttle consists of configs: a rate on each broker, and on each topic the list of throttled replicas. Kafka's own
 //! tool uses the same configs, so either tool can remove the other's throttle. The cluster never removes them by
 //! itself.
+//!
+//! A broker has one rate for all moves. New moves therefore never change the rate of a broker that a running throttled
+//! move uses. Only [`change`] does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use odradek_client::error::ClientError;
-use odradek_client::text::units::byte_rate;
+use odradek_client::text::units::{byte_rate, exact_bytes};
 use odradek_client::text::{ValueError, ids};
 use odradek_common::PartitionIndex;
 use odradek_common::config::VALUE_BYTES_MAX;
 use odradek_proto::admin::ConfigResourceType::{self, Broker, Topic};
-use odradek_proto::admin::{AlterConfigsRequest, ConfigResource, Reassignment};
+use odradek_proto::admin::{AlterConfigsRequest, ConfigResource, OngoingReassignment, Reassignment};
 
 use super::moves::ongoing;
 use crate::Client;
@@ -67,53 +70,134 @@ impl ThrottledReplicas {
 pub async fn change(client: &Client, rate: Option<u64>) -> Result<usize, ClientError> {
     let mut admin = client.admin()?;
     let mut brokers = client.brokers().await?;
-    let moving = ongoing(&mut admin, &[]).await?.len();
+    let running = ongoing(&mut admin, &[]).await?;
     match rate {
-        Some(_) if moving == 0 => {
+        Some(_) if running.is_empty() => {
             return Err(ClientError::failed(
                 "no partition is being reassigned; `odradek reassign run --throttle RATE` starts moves with a throttle",
             ));
         }
-        Some(rate) => set(&mut admin, &mut brokers, &[], rate).await?,
+        Some(rate) => {
+            let mut plan = ThrottlePlan::new(rate);
+            running.iter().for_each(|one| plan.add_running(one));
+            plan.apply(&mut admin, &mut brokers).await?;
+        }
         None => remove(&mut admin, &mut brokers).await?,
     }
-    Ok(moving)
+    Ok(running.len())
 }
 
-/// Throttles the running and the `planned` reassignments to `rate` bytes per second, per broker and direction.
-pub(super) async fn set(
-    admin: &mut ClusterAdmin,
-    brokers: &mut BrokerClient,
-    planned: &[Reassignment],
+/// New moves ask for another rate than a running move has on a broker that they share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ThrottleConflict {
+    pub broker: i32,
+    /// The rate in force.
+    pub rate: u64,
+}
+
+/// The configs that throttle some moves.
+pub struct ThrottlePlan {
+    /// In bytes per second, for each broker and direction.
     rate: u64,
-) -> Result<(), ClientError> {
-    let mut topics = BTreeMap::<String, ThrottledReplicas>::new();
-    for one in ongoing(admin, &[]).await? {
-        let current: Vec<i32> = one.replicas.iter().copied().filter(|id| !one.adding.contains(id)).collect();
-        topics.entry(one.topic).or_default().add(one.partition, &current, &one.adding);
+    topics: BTreeMap<String, ThrottledReplicas>,
+    /// The brokers that keep their rates, because only other throttled moves use them.
+    spared: BTreeSet<i32>,
+    pub conflict: Option<ThrottleConflict>,
+}
+
+impl ThrottlePlan {
+    fn new(rate: u64) -> Self {
+        Self { rate, topics: BTreeMap::new(), spared: BTreeSet::new(), conflict: None }
     }
 
-    let image = brokers.recent_image().await?;
-    for one in planned {
-        // Skip an unknown partition, since the request that starts the reassignments will report it.
-        if let Some(partition) = image.partition_by_name(&one.topic, PartitionIndex(one.partition())) {
-            let current: Vec<i32> = partition.replicas.iter().map(|id| id.0).collect();
-            topics.entry(one.topic.clone()).or_default().add(one.partition(), &current, &one.replicas);
+    /// Plans a throttle for the `planned` moves, which leaves the pace of all other running moves as it is.
+    pub async fn read(client: &Client, planned: &[Reassignment], rate: u64) -> Result<Self, ClientError> {
+        let mut admin = client.admin()?;
+        let mut brokers = client.brokers().await?;
+        let image = brokers.recent_image().await?;
+        let named = BTreeSet::from_iter(planned.iter().map(|one| (one.topic.as_str(), one.partition())));
+        let running = ongoing(&mut admin, &[]).await?;
+        let (replaced, mut others): (Vec<_>, Vec<_>) =
+            running.iter().partition(|one| named.contains(&(one.topic.as_str(), one.partition)));
+
+        let mut plan = Self::new(rate);
+        replaced.into_iter().for_each(|one| plan.add_running(one));
+        for one in planned {
+            // Skip an unknown partition, since the request that starts the reassignments will report it.
+            if let Some(partition) = image.partition_by_name(&one.topic, PartitionIndex(one.partition())) {
+                let current: Vec<i32> = partition.replicas.iter().map(|id| id.0).collect();
+                plan.topics.entry(one.topic.clone()).or_default().add(one.partition(), &current, &one.replicas);
+            }
+        }
+        if others.is_empty() {
+            return Ok(plan);
+        }
+
+        let topics = BTreeSet::from_iter(others.iter().map(|one| one.topic.clone()));
+        let lists = replica_lists(&mut brokers, topics.into_iter()).await?;
+        let configs = ThrottleConfigs { rates: rates(&mut admin).await?.0, lists };
+        others.retain(|one| {
+            let copy = PartitionCopy { topic: &one.topic, partition: one.partition, targets: Some(&one.adding) };
+            !configs.limits(&copy, ends(&image, &copy)).is_empty()
+        });
+        plan.respect(&others, &configs);
+        Ok(plan)
+    }
+
+    fn add_running(&mut self, one: &OngoingReassignment) {
+        let current: Vec<i32> = one.replicas.iter().copied().filter(|id| !one.adding.contains(id)).collect();
+        self.topics.entry(one.topic.clone()).or_default().add(one.partition, &current, &one.adding);
+    }
+
+    /// Keeps the rates and the replica lists of the running moves that are `throttled`.
+    fn respect(&mut self, throttled: &[&OngoingReassignment], configs: &ThrottleConfigs) {
+        let replicas = self.topics.values().flat_map(|lists| lists.sources.iter().chain(&lists.targets));
+        let used = BTreeSet::from_iter(replicas.map(|(_, id)| *id));
+        let held = BTreeSet::from_iter(throttled.iter().flat_map(|one| &one.replicas).copied());
+        self.spared = &held - &used;
+        self.conflict = held.intersection(&used).find_map(|&broker| {
+            let mut rates = (0..RATES.len()).filter_map(|side| configs.rate(side, broker)?);
+            Some(ThrottleConflict { broker, rate: rates.find(|rate| *rate != self.rate)? })
+        });
+        for one in throttled {
+            if self.topics.contains_key(&one.topic) {
+                self.add_running(one);
+            }
         }
     }
 
-    topics.retain(|_, replicas| !replicas.targets.is_empty());
-    if topics.is_empty() {
-        return Ok(());
+    /// Fails if the plan would change the rate of a running move.
+    pub(super) fn check(&self) -> Result<(), ClientError> {
+        let Some(ThrottleConflict { broker, rate }) = self.conflict else { return Ok(()) };
+        let [present, wanted] = [rate, self.rate].map(|rate| exact_bytes(rate).replace(' ', ""));
+        Err(ClientError::failed(format!(
+            "a running move is throttled to {present}/s on broker {broker}, which has one rate for all moves; use \
+             --throttle {present}/s, or first change the rate of the running moves with `odradek reassign throttle {wanted}/s`"
+        )))
     }
 
-    // A broker that cannot be reached does not prevent the moves, since the other end of each copy has the rate too.
-    for broker in crate::cluster::brokers::list(admin).await? {
-        set_rates(admin, brokers, broker.broker_id.to_string(), broker.fenced, Some(rate)).await?;
+    pub(super) async fn apply(
+        mut self,
+        admin: &mut ClusterAdmin,
+        brokers: &mut BrokerClient,
+    ) -> Result<(), ClientError> {
+        self.check()?;
+        self.topics.retain(|_, replicas| !replicas.targets.is_empty());
+        if self.topics.is_empty() {
+            return Ok(());
+        }
+
+        // A broker that cannot be reached does not prevent the moves, since the other end of each copy has the rate too.
+        for broker in crate::cluster::brokers::list(admin).await? {
+            if !self.spared.contains(&broker.broker_id) {
+                set_rates(admin, brokers, broker.broker_id.to_string(), broker.fenced, Some(self.rate)).await?;
+            }
+        }
+        let lists = self.topics.into_iter();
+        let lists =
+            lists.map(|(topic, lists)| request(Topic, topic, REPLICAS.into_iter().zip(lists.values().map(Some))));
+        alter_all(admin, &lists.collect::<Vec<_>>(), false).await
     }
-    let lists = topics.into_iter();
-    let lists = lists.map(|(topic, lists)| request(Topic, topic, REPLICAS.into_iter().zip(lists.values().map(Some))));
-    alter_all(admin, &lists.collect::<Vec<_>>(), false).await
 }
 
 /// Removes the throttled replica lists from all topics, and the throttle rates from the cluster default and the
@@ -248,16 +332,20 @@ struct ThrottleConfigs {
 }
 
 impl ThrottleConfigs {
+    /// Returns a broker's rate for one side of a copy, if it has one. A hidden rate is `Some(None)`.
+    fn rate(&self, side: usize, id: i32) -> Option<Option<u64>> {
+        let rate = [id.to_string(), String::new()].iter().find_map(|owner| self.rates.get(owner)?.get(RATES[side]))?;
+        // Kafka's default, `i64::MAX`, means no limit.
+        Some(rate.trim().parse().ok()).filter(|rate| *rate != Some(i64::MAX as u64))
+    }
+
     /// Returns the rate of each of the `ends` that throttles `copy`. A hidden rate is `None`.
     fn limits(&self, copy: &PartitionCopy<'_>, ends: [Vec<i32>; 2]) -> Vec<Option<u64>> {
         let limit = |side: usize, id: i32| {
             let own = format!("{}:{id}", copy.partition);
             let mut listed = self.lists.get(copy.topic)?.get(REPLICAS[side])?.split(',').map(str::trim);
             listed.find(|entry| *entry == "*" || *entry == own)?;
-            let rate =
-                [id.to_string(), String::new()].iter().find_map(|owner| self.rates.get(owner)?.get(RATES[side]))?;
-            // Kafka's default, `i64::MAX`, means no limit.
-            Some(rate.trim().parse().ok()).filter(|rate| *rate != Some(i64::MAX as u64))
+            self.rate(side, id)
         };
         let sides = ends.into_iter().enumerate().flat_map(|(side, ids)| ids.into_iter().map(move |id| (side, id)));
         sides.filter_map(|(side, id)| limit(side, id)).collect()
@@ -293,6 +381,24 @@ mod tests {
         (0..3000).for_each(|partition| replicas.add(partition, &[1, 2], &[3]));
         let [sources, targets] = replicas.values();
         assert_eq!((sources.as_str(), targets.split(',').count()), ("*", 3000));
+    }
+
+    #[test]
+    fn new_moves_keep_the_rate_and_the_lists_of_a_running_one() {
+        let running =
+            OngoingReassignment { topic: "t".into(), replicas: vec![2, 1], adding: vec![2], ..Default::default() };
+        let rates = [(String::new(), [(RATES[1].to_owned(), "1024".to_owned())].into())].into();
+        let configs = ThrottleConfigs { rates, lists: BTreeMap::new() };
+        for (source, rate, shared, spared) in
+            [(2, 9_000, Some(2), &[1][..]), (1, 10, Some(1), &[2]), (2, 1024, None, &[1]), (3, 9_000, None, &[1, 2])]
+        {
+            let mut plan = ThrottlePlan::new(rate);
+            plan.topics.entry("t".into()).or_default().add(1, &[source], &[4]);
+            plan.respect(&[&running], &configs);
+            assert_eq!(plan.conflict, shared.map(|broker| ThrottleConflict { broker, rate: 1024 }));
+            assert_eq!(plan.spared, BTreeSet::from_iter(spared.iter().copied()));
+            assert_eq!(plan.topics["t"].values()[1], "0:2,1:4");
+        }
     }
 
     #[test]
