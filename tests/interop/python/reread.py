@@ -60,6 +60,8 @@ def with_kafka_python(args: argparse.Namespace) -> None:
     consumer = kafka.KafkaConsumer(
         args.topic, bootstrap_servers=args.bootstrap.split(","), group_id=args.group, **SETTINGS
     )
+    # If it joins before it knows the partitions, it may hang: see docs/COMPATIBILITY.md.
+    consumer.partitions_for_topic(args.topic)
 
     def poll() -> list[bytes]:
         return [record.value for records in consumer.poll(POLL_MS).values() for record in records]
