@@ -252,5 +252,23 @@ mod tests {
                 Err(error) => prop_assert!(text.get(error.span).is_some()),
             }
         }
+
+        #[test]
+        fn screening_hides_no_match(
+            terms in prop::collection::vec(
+                r"(not )?([ab] ?[=>](xy|null)|(a|b|value->'a') [=>] ('xy'|'x/ö'|'10'|10|true))", 1..6,
+            ),
+            join in " (and|or) ",
+            values in prop::collection::vec(
+                r#"\{("[ab]":("xy"|"\\u0078y"|"x\\/\\u00f6"|1e1|"10"|true|null|\{"a":"xy"\}),){0,3}"c":0\}"#, 1..40,
+            ),
+        ) {
+            let conditions = FieldConditions::new(&[FieldCondition::parse(&terms.join(&join)).unwrap()]);
+            for value in &values {
+                let record = BareValue(value.as_bytes());
+                let unscreened = conditions.expressions[0].truth(&conditions.fields.in_record(&record));
+                prop_assert_eq!(conditions.hold_for(value.as_bytes()), unscreened == Some(true), "{}", value);
+            }
+        }
     }
 }

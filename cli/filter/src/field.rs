@@ -144,7 +144,7 @@ impl FieldSet {
         match kind {
             Peek::Object if !node.members.is_empty() => self.read_members(parser, node, spans)?,
             Peek::Array if !node.items.is_empty() => self.read_items(parser, node, spans)?,
-            _ => parser.known_skip(kind)?,
+            _ => skip(parser, kind)?,
         }
         spans[index] = start..parser.current_index();
         Ok(())
@@ -161,7 +161,7 @@ impl FieldSet {
             }
             match child {
                 Some(child) => self.read_field(parser, child, spans)?,
-                None => parser.next_skip()?,
+                None => parser.peek().and_then(|kind| skip(parser, kind))?,
             }
             next = parser.next_key()?;
         }
@@ -230,6 +230,16 @@ impl PathNode {
     #[inline]
     fn dots(&self, name: &str) -> impl Iterator<Item = usize> {
         self.inner_lengths.iter().copied().filter(|length| name.as_bytes().get(*length) == Some(&b'.'))
+    }
+}
+
+/// Skips the next value. Strings and integers have shorter ways through the parser than `known_skip`.
+#[inline(always)]
+fn skip(parser: &mut Jiter<'_>, kind: Peek) -> JiterResult<()> {
+    match kind {
+        Peek::String => parser.known_bytes().map(drop),
+        _ if kind.is_num() && parser.known_short_int().is_some() => Ok(()),
+        _ => parser.known_skip(kind),
     }
 }
 

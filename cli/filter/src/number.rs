@@ -4,6 +4,39 @@ use std::cmp::Ordering;
 
 use smallvec::SmallVec;
 
+/// The maximum length of a [`FixedPoint`] without its sign, and its number of decimal places.
+const FIXED_DIGITS: usize = 18;
+
+/// A short number without an exponent. Nearly all numbers are, and they compare faster than a [`DecimalNumber`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FixedPoint(i128);
+
+impl FixedPoint {
+    #[inline]
+    pub fn parse(text: &str) -> Option<Self> {
+        let unsigned = text.strip_prefix('-').unwrap_or(text).as_bytes();
+        if unsigned.len() > FIXED_DIGITS || !unsigned.first()?.is_ascii_digit() {
+            return None;
+        }
+        let mut digits = 0;
+        let mut places = None;
+        for (index, byte) in unsigned.iter().enumerate() {
+            match byte {
+                b'0'..=b'9' => digits = digits * 10 + i64::from(byte - b'0'),
+                b'.' if places.is_none() => places = Some(unsigned.len() - index - 1),
+                _ => return None,
+            }
+        }
+        Some(Self::new(if unsigned.len() < text.len() { -digits } else { digits }, places.unwrap_or(0)))
+    }
+
+    /// Returns `digits` with the point moved left by `places`.
+    #[inline]
+    pub fn new(digits: i64, places: usize) -> Self {
+        Self(i128::from(digits) * i128::from(10_i64.pow((FIXED_DIGITS - places) as u32)))
+    }
+}
+
 /// A number such as `-12.50` or `1e3`, normalised to 0.DIGITS times ten to the power of `exponent`.
 struct DecimalNumber<'a> {
     /// -1, 0 or 1.
@@ -85,6 +118,9 @@ pub fn is_number(text: &str) -> bool {
 
 /// Compares two decimal numbers exactly. Returns `None` unless both texts are numbers.
 pub fn compare(left: &str, right: &str) -> Option<Ordering> {
+    if let Some((left, right)) = FixedPoint::parse(left).zip(FixedPoint::parse(right)) {
+        return Some(left.cmp(&right));
+    }
     let left = DecimalNumber::parse(left)?;
     let right = DecimalNumber::parse(right)?;
     let magnitudes = left.exponent.cmp(&right.exponent).then_with(|| left.digits().cmp(right.digits()));
@@ -101,22 +137,27 @@ mod tests {
 
     #[test]
     fn numbers_are_ordered_by_all_their_digits() {
-        let ascending: [&[&str]; 9] = [
+        let ascending: [&[&str]; 12] = [
             &["-1e400"],
             &["-10", "-1e1", "-010.0"],
+            &["-9.5", "-9.500000000000000000"],
             &["0", "-0", "0.000", "0e9"],
             &["0.05", ".05", "5e-2"],
             &["0.1"],
             &["0.10000000000000000000001"],
-            &["100", "+100.", "1E+2"],
+            &["100", "100.", "+100.", "1E+2"],
             &["9007199254740992"],
             &["9007199254740993"],
+            &["999999999999999999", "999999999999999999.0"],
+            &["9999999999999999999"],
         ];
         let ranked = || ascending.iter().enumerate().flat_map(|(rank, same)| same.iter().map(move |text| (rank, text)));
         for (left, right) in ranked().flat_map(|left| ranked().map(move |right| (left, right))) {
             assert_eq!(compare(left.1, right.1), Some(left.0.cmp(&right.0)), "{left:?} {right:?}");
             assert_eq!(NumberKey::of(left.1) == NumberKey::of(right.1), left.0 == right.0, "{left:?} {right:?}");
         }
-        assert!(!["", ".", "-", "1e", "e1", "1.2.3", "--1", "NaN", " 1"].into_iter().any(is_number));
+        for text in ["", ".", "-", "1e", "e1", "1.2.3", "--1", "NaN", " 1"] {
+            assert_eq!((is_number(text), compare(text, "1")), (false, None), "{text}");
+        }
     }
 }

@@ -4,10 +4,11 @@ use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
 use std::cmp::Ordering;
 
+use memchr::memmem::Finder;
 use regex::bytes::Regex;
 
 use super::list::LiteralList;
-use super::screen::FieldScreen;
+use super::screen::{FieldScreen, RecentMatches, can_screen, required_word};
 use super::{QueryRecord, SqlValue};
 use crate::field::{FoundFields, unquoted};
 use crate::{FieldPath, FieldSet, FieldSlot, HeaderNumber, escapes, number};
@@ -137,14 +138,36 @@ pub struct RecordFields {
     /// How often the expressions use a field of the value.
     value_uses: usize,
     tests_for_null: bool,
+    /// The words that a value contains if all the expressions are true.
+    required_words: Vec<Finder<'static>>,
+    recent_matches: RecentMatches,
 }
 
 impl RecordFields {
     /// Collects the paths of `expressions`, which must from then on be evaluated with the result.
     pub fn of<'e>(expressions: impl IntoIterator<Item = &'e mut Expression>) -> Self {
         let mut fields = Self::default();
-        expressions.into_iter().for_each(|expression| fields.add(expression));
+        for expression in expressions {
+            fields.add(expression);
+            fields.require(expression);
+        }
         fields
+    }
+
+    fn require(&mut self, condition: &Expression) {
+        match condition {
+            Expression::All(parts) => parts.iter().for_each(|part| self.require(part)),
+            Expression::FieldCompare(_, Comparison::Equal, text) => self.required_words.extend(required_word(text)),
+            Expression::Compare(left, Comparison::Equal, right) => {
+                if let Expression::Field { of, .. } = &**left
+                    && let Expression::Column(Column::Value) = **of
+                    && let Expression::Literal(SqlValue::Text(text)) = &**right
+                {
+                    self.required_words.extend(required_word(text));
+                }
+            }
+            _ => {}
+        }
     }
 
     fn add(&mut self, expression: &mut Expression) {
@@ -177,7 +200,7 @@ impl RecordFields {
         self.value.add(path)
     }
 
-    /// Returns true if all `conditions` are true for `record`. It is screened first, if they allow that.
+    /// Returns true if all `conditions` are true for `record`. It is screened first, if that is possible and pays.
     #[inline]
     pub fn satisfy(&self, conditions: &[Expression], record: &impl QueryRecord) -> bool {
         let parsed = self.in_record(record);
@@ -185,8 +208,15 @@ impl RecordFields {
             parsed.is_screening.set(is_screening);
             conditions.iter().all(|condition| condition.truth(&parsed) == Some(true))
         };
-        let screens = !self.tests_for_null && (1..=SCREENED_USES_MAX).contains(&self.value_uses);
-        (!screens || hold(true)) && hold(false)
+        let uses_candidates = !self.tests_for_null && self.value_uses <= SCREENED_USES_MAX;
+        let is_ruled_out = |value: &[u8]| {
+            can_screen(value)
+                && (self.required_words.iter().any(|word| word.find(value).is_none()) || uses_candidates && !hold(true))
+        };
+        let fails = self.value_uses > 0 && self.recent_matches.are_few() && record.value().is_some_and(is_ruled_out);
+        let matches = !fails && hold(false);
+        self.recent_matches.note(matches);
+        matches
     }
 
     #[inline]

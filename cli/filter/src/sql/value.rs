@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use crate::field::unquoted;
-use crate::number::{self, NumberKey};
+use crate::number::{self, FixedPoint, NumberKey};
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum SqlValue<'a> {
@@ -30,6 +30,7 @@ impl<'a> SqlValue<'a> {
     }
 
     /// Converts `json`, which must be valid. If `unquotes` is true, a JSON string becomes text without its quotes.
+    #[inline]
     pub(super) fn of_json(json: &'a str, unquotes: bool) -> Self {
         match json.as_bytes().first() {
             None | Some(b'n') => Self::Null,
@@ -44,6 +45,7 @@ impl<'a> SqlValue<'a> {
 
     /// Formats the value for display: a time in UTC unless it is negative or out of range, and bytes in hexadecimal
     /// with the prefix `0x`.
+    #[inline]
     pub fn text(&self) -> Cow<'_, str> {
         match self {
             Self::Null => "null".into(),
@@ -58,6 +60,7 @@ impl<'a> SqlValue<'a> {
         }
     }
 
+    #[inline]
     pub(super) fn borrowed(&self) -> SqlValue<'_> {
         match self {
             Self::Number(text) => SqlValue::Number(Cow::Borrowed(text)),
@@ -90,6 +93,7 @@ impl<'a> SqlValue<'a> {
 
     /// Returns the bytes that comparisons and `like` operate on. A JSON string is unquoted, so `->` and `->>` compare
     /// alike.
+    #[inline]
     pub(super) fn comparable(&self) -> Option<Cow<'_, [u8]>> {
         let text = match self {
             Self::Null => return None,
@@ -113,9 +117,9 @@ impl<'a> SqlValue<'a> {
             return Some(self.comparable()?.cmp(&other.comparable()?));
         }
         if let (Self::Number(digits), Some(right)) = (self, other.integer())
-            && let Ok(left) = digits.parse::<i64>()
+            && let Some(left) = FixedPoint::parse(digits)
         {
-            return Some(left.cmp(&right));
+            return Some(left.cmp(&FixedPoint::new(right, 0)));
         }
         number::compare(&self.digits()?, &other.digits()?)
     }
