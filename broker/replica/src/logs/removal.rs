@@ -290,7 +290,7 @@ impl LogRemover {
 
         let error = match self.dirs.set_aside_closed(stray, has_moved) {
             Ok(path) => {
-                if let Some(mut loss) = possible_loss {
+                if let Some((mut loss, path)) = possible_loss.zip(path) {
                     let broker_id = self.partition_map.local().0;
                     loss.copies.push(LossCopy { broker_id, path: path.display().to_string() });
                     self.partition_map.losses.add(loss);

@@ -81,9 +81,16 @@ impl LogDirs {
     }
 
     /// Like [`LogDirs::set_aside`], for a closed log that counts towards its directory and whose offsets are known.
-    /// `has_moved` means that a reassignment has removed this replica. Returns the log's new path.
-    pub fn set_aside_closed(&self, request: &LoadRequest, has_moved: bool) -> Result<PathBuf, StorageError> {
+    /// `has_moved` means that a reassignment has removed this replica. Returns the log's new path, or `None` for an
+    /// empty directory, which a failed creation leaves, and which is removed instead.
+    pub fn set_aside_closed(&self, request: &LoadRequest, has_moved: bool) -> Result<Option<PathBuf>, StorageError> {
         let location = &request.location;
+        let is_empty = self.fs.read_dir(&location.dir()).is_ok_and(|entries| entries.is_empty());
+        if is_empty && self.fs.remove_dir_all(&location.dir()).is_ok() {
+            self.count(&location.log_dir, -1);
+            return Ok(None);
+        }
+
         let topic_id = request.topic_id.unwrap_or_default();
         let path = self.rename_to_stray(&location.log_dir, location.dir(), &location.partition, topic_id)?;
         self.count(&location.log_dir, -1);
@@ -98,7 +105,7 @@ impl LogDirs {
             let offsets = encode_offsets(&request.checkpoint());
             let _ = write_temporary(&*self.fs, &path.join(OFFSETS), offsets.as_bytes(), true);
         }
-        Ok(path)
+        Ok(Some(path))
     }
 
     /// Like [`LogDirs::set_aside`], for the kept log of a deleted topic.

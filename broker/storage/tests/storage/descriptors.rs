@@ -175,6 +175,27 @@ fn an_operation_without_a_descriptor_changes_nothing_and_can_be_retried() {
 }
 
 #[test]
+fn a_creation_without_a_descriptor_leaves_no_stray() {
+    let fs = LimitedFs::new(20);
+    let dirs = open(&fs, 10);
+    // The first creation reads the checkpoints, and would fail before it has made a directory.
+    drop(create(&dirs, 0, &LogConfig::default()));
+    fs.limit(0);
+    let name = TopicPartition::new("t", 1);
+    let made = dirs.create(name, TOPIC_ID, None, Arc::default(), ProducerStateConfig::default(), NOW);
+    made.expect("a usable directory").expect_err("no descriptor");
+    drop(dirs);
+
+    fs.limit(20);
+    let dirs = open(&fs, 10);
+    let mut found = dirs.partitions();
+    found.retain(|request| request.location.partition.partition.0 == 1);
+    assert_eq!(found.len(), 1);
+    assert_eq!(dirs.set_aside_closed(&found[0], false).expect("removed"), None);
+    assert!(!fs.exists(&found[0].location.dir()).expect("looked at"));
+}
+
+#[test]
 fn a_sync_waits_for_a_descriptor() {
     let fs = LimitedFs::new(20);
     let dirs = open(&fs, 10);
