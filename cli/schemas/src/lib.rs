@@ -24,6 +24,7 @@ pub mod import;
 pub mod internal;
 mod json_input;
 mod message_pack;
+mod origin;
 mod output;
 mod protobuf;
 mod protobuf_encoder;
@@ -49,6 +50,7 @@ pub use self::content::{
 pub use self::encode_error::EncodeError;
 pub use self::encoder::{ContentEncoder, EncoderChoice, EncoderError};
 pub use self::file::{SchemaFile, SchemaFileError};
+pub use self::origin::SchemaOrigin;
 pub use self::output::{DECODED_BYTES_MAX, indented};
 pub use self::schema::Schema;
 pub use self::store::{SchemaStore, named_schema};

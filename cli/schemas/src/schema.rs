@@ -162,6 +162,11 @@ impl Schema {
         }
     }
 
+    /// Returns false if the data only happens to begin like this schema's ID.
+    pub fn reads(&self, frame: SchemaFrame<'_>) -> bool {
+        self.decode_framed(frame, UnionStyle::Readable).is_ok()
+    }
+
     pub fn decode_framed(&self, frame: SchemaFrame<'_>, style: UnionStyle) -> Result<String, Malformed> {
         match &self.compiled {
             CompiledSchema::Protobuf(schema) => {

@@ -1,13 +1,15 @@
 //! Writes rows as CSV or JSON Lines.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use odradek_common::Offset;
 use odradek_common::time::Timestamp;
 use odradek_filter::readable_json;
 use odradek_records::{Record, RecordHeader};
-use odradek_terminal::csv::{CsvCell, write_row};
+use odradek_schemas::SchemaOrigin;
+use odradek_terminal::csv::{CsvCell, is_long_integer, write_row};
 
 use crate::sql::{Query, SqlValue};
 use crate::{RecordView, RowWriter};
@@ -21,8 +23,22 @@ pub fn csv_head(query: &Query) -> Vec<u8> {
     format!("\u{feff}{row}").into_bytes()
 }
 
-pub fn csv_writer(query: Arc<Query>) -> RowWriter {
-    Box::new(move |record| csv_line(query.row(record)))
+/// The columns that have had an integer which is too long for a spreadsheet, and is therefore written as text. Their
+/// other numbers become text too, because a sum of only those would look plausible.
+pub struct TextColumns(Vec<AtomicBool>);
+
+impl TextColumns {
+    pub fn new(query: &Query) -> Self {
+        Self(query.column_names().iter().map(|_| AtomicBool::new(false)).collect())
+    }
+
+    pub fn count(&self) -> usize {
+        self.0.iter().filter(|is_text| is_text.load(Ordering::Relaxed)).count()
+    }
+}
+
+pub fn csv_writer(query: Arc<Query>, text_columns: Arc<TextColumns>) -> RowWriter {
+    Box::new(move |record| csv_line(query.row(record), &text_columns))
 }
 
 /// Writes the selected columns of each record as a JSON object.
@@ -32,8 +48,8 @@ pub fn json_writer(query: Arc<Query>) -> RowWriter {
 }
 
 /// Writes each record as a line of `odradek consume --output json`.
-pub fn stored_writer(topic: String) -> RowWriter {
-    Box::new(move |record| stored_line(&topic, &record.view))
+pub fn stored_writer(topic: String, origin: SchemaOrigin) -> RowWriter {
+    Box::new(move |record| stored_line(&topic, &origin, &record.view))
 }
 
 /// Appends rows to a chunk of the file. The console would do this without optimisation.
@@ -42,12 +58,20 @@ pub fn append(chunk: &mut Vec<u8>, rows: Vec<Vec<u8>>) {
 }
 
 /// Formats a row whose cells have the types of their values: a JSON string is text, whatever it looks like.
-fn csv_line<'a>(cells: impl Iterator<Item = SqlValue<'a>>) -> Vec<u8> {
+fn csv_line<'a>(cells: impl Iterator<Item = SqlValue<'a>>, text_columns: &TextColumns) -> Vec<u8> {
     let mut line = String::with_capacity(ROW_BYTES);
-    for value in cells {
+    for (value, is_text) in cells.zip(&text_columns.0) {
         match &value {
             SqlValue::Null => {}
-            SqlValue::Integer(_) | SqlValue::Number(_) => CsvCell::Number(&value.text()).write(&mut line),
+            SqlValue::Integer(_) | SqlValue::Number(_) => {
+                let digits = value.text();
+                if is_long_integer(&digits) {
+                    is_text.store(true, Ordering::Relaxed);
+                }
+                let cell =
+                    if is_text.load(Ordering::Relaxed) { CsvCell::Text(&digits) } else { CsvCell::Number(&digits) };
+                cell.write(&mut line);
+            }
             SqlValue::Json(json) => CsvCell::Text(&readable_json(json)).write(&mut line),
             _ => CsvCell::Text(&value.text()).write(&mut line),
         }
@@ -80,7 +104,7 @@ fn json_line<'a>(names: &[String], cells: impl Iterator<Item = SqlValue<'a>>) ->
     line
 }
 
-fn stored_line(topic: &str, view: &RecordView<'_>) -> Vec<u8> {
+fn stored_line(topic: &str, origin: &SchemaOrigin, view: &RecordView<'_>) -> Vec<u8> {
     let owned = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
     let header = |(name, value)| RecordHeader { key: Bytes::copy_from_slice(name), value: owned(value) };
     let record = Record {
@@ -92,7 +116,8 @@ fn stored_line(topic: &str, view: &RecordView<'_>) -> Vec<u8> {
         headers: view.headers.map(header).collect(),
     };
     let mut line = Vec::with_capacity(2 * ROW_BYTES + view.size());
-    odradek_client::text::json::write(&mut line, topic, view.partition, &record).expect("memory accepts every write");
+    odradek_client::text::json::write_decoded(&mut line, topic, view.partition, &record, &origin.describe(&record))
+        .expect("memory accepts every write");
     line
 }
 
@@ -115,8 +140,10 @@ mod tests {
 
     #[test]
     fn a_csv_cell_has_the_type_of_its_field() {
-        let query = Query::parse("select value->>'text', value->>'number', value->'to', key from t", &|_| None);
-        let write = csv_writer(Arc::new(query.unwrap()));
+        let query =
+            Query::parse("select value->>'text', value->>'number', value->'to', key from t", &|_| None).unwrap();
+        let text_columns = Arc::new(TextColumns::new(&query));
+        let write = csv_writer(Arc::new(query), text_columns);
         for amount in ["59.90", "81.32", "0.30000000000000004"] {
             let value = format!(r#"{{"text": "{amount}", "number": {amount}, "to": ["K\u00f6ln"]}}"#);
             let value = Some(odradek_schemas::Content::plain(value.as_bytes()));

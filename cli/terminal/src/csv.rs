@@ -315,7 +315,8 @@ fn quote(out: &mut String, prefix: &str, text: &str) {
     out.push('"');
 }
 
-fn is_long_integer(number: &str) -> bool {
+/// Returns true if a spreadsheet would lose the last digits of this JSON number.
+pub fn is_long_integer(number: &str) -> bool {
     let digits = number.trim_start_matches('-');
     digits.len() > EXACT_DIGITS_MAX && digits.bytes().all(|byte| byte.is_ascii_digit())
 }

@@ -101,11 +101,7 @@ impl Serialize for JsonField {
     }
 }
 
-pub fn write(out: &mut impl Write, topic: &str, partition: i32, record: &Record) -> io::Result<()> {
-    write_decoded(out, topic, partition, record, &RecordEncodings::default())
-}
-
-/// Writes a record whose key and value have been decoded from `encodings`.
+/// Writes a record whose key and value were stored in `encodings`.
 pub fn write_decoded(
     out: &mut impl Write,
     topic: &str,
@@ -202,7 +198,7 @@ mod tests {
             headers: vec![header("h", None), header("h", Some(vec![0x80].into()))],
         };
         let mut out = Vec::new();
-        write(&mut out, "t", 3, &record).expect("written");
+        write_decoded(&mut out, "t", 3, &record, &RecordEncodings::default()).expect("written");
         assert_eq!(
             String::from_utf8_lossy(&out),
             "{\"topic\":\"t\",\"partition\":3,\"offset\":7,\"timestamp_ms\":1763793600250,\

@@ -177,7 +177,7 @@ fn a_copy_needs_the_same_schemas(target: &Cluster, operator: &Operator) -> Resul
     let copy = format!("odradek topic copy bills bills --to-bootstrap {}", target.bootstrap());
     operator.mentions(&format!("{copy} --dry-run"), 1, "names schema 1, which the target cluster lacks")?;
     let unknown = format!("{copy} --schema-registry ''");
-    operator.mentions(&unknown, 1, "names schema 1, which the source cluster lacks; name the registry")?;
+    operator.mentions(&unknown, 1, "whose meaning in the source cluster is unknown; name the registry")?;
     operator.mentions(&format!("odradek consume {there} bills -e"), 4, "no topic bills")?;
     let numbered = format!("odradek topic copy numbered numbered --to-bootstrap {}", target.bootstrap());
     operator.mentions(&numbered, 0, "copied 3 records")?;
@@ -213,7 +213,7 @@ fn a_pipe_needs_the_same_schemas(target: &Cluster, operator: &Operator) -> Resul
     )?;
     operator.mentions(&pipe("users"), 1, "the key names schema 5, which the target cluster lacks")?;
     let unknown = format!("ODRADEK_SCHEMA_REGISTRY=http://{} {}", target.bootstrap(), pipe("bills"));
-    operator.mentions(&unknown, 1, "which the source cluster lacks")?;
+    operator.mentions(&unknown, 1, "whose meaning in the source cluster is unknown")?;
     operator.prints(&format!("odradek consume piped --count {there}"), "0")?;
 
     // These have the same schema, say nothing of their origin, or only begin like a schema id.

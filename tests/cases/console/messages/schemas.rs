@@ -119,7 +119,8 @@ pub fn a_failing_registry_hides_nothing_silently(cluster: &Cluster) -> Result<()
     }
     // These need no schema.
     assert_eq!(export("select key from unread", "jsonl", "auto")?.body, "{\"key\":\"k\"}\n");
-    assert_eq!(export("select * from unread", "jsonl", "auto")?.status, 200);
+    let stored = export("select * from unread", "jsonl", "auto")?;
+    ensure!(stored.status == 200 && stored.body.contains(r#""value_encoding":{"format":"raw","cluster":"#), "{stored}");
     assert_eq!(export("select * from unread", "csv", "bytes")?.status, 200);
     Ok(())
 }

@@ -145,6 +145,15 @@ pub fn exports_are_complete(cluster: &Cluster, console: &Console) -> Result<()> 
         console.follow(&page, "JSON Lines")?.body,
         "{\"id\":90071992547409119,\"city\":\"北京\",\"total\":119.50}\n"
     );
+
+    // One integer that a spreadsheet would round makes its whole column text.
+    create(cluster, "amounts", 1)?;
+    let amounts =
+        ["7", "1000000000000000", "8"].map(|wei| TestRecord::new("k", format!(r#"{{"wei": {wei}, "n": 1}}"#)));
+    write(cluster, "amounts", 0, &amounts)?;
+    let query = "select value->'wei' wei, value->'n' n from amounts";
+    let csv = console.get(&url("/messages/export", &[("q", query), ("as", "csv")]))?.body;
+    assert_eq!(csv, "\u{feff}\"wei\",\"n\"\r\n\"'7\",1\r\n\"'1000000000000000\",1\r\n\"'8\",1\r\n");
     Ok(())
 }
 

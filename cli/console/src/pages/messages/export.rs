@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use odradek_client::kafka::bounds::ReadGap;
+use odradek_schemas::SchemaOrigin;
+use odradek_search::export::TextColumns;
 use odradek_search::sql::Query;
 use odradek_search::{SearchOrder, SkippedBatch, export};
 
@@ -32,15 +34,49 @@ pub async fn export(v: &Visit) -> PageResult<Reply> {
     }
 
     let selection = request.query.clone().filter(|_| !request.columns().is_empty());
-    let (columns, writer) = match selection.or_else(|| is_csv.then(|| Arc::new(Query::all_columns()))) {
-        Some(query) if is_csv => (query.clone(), export::csv_writer(query)),
-        Some(query) => (query.clone(), export::json_writer(query)),
-        None => (Arc::new(Query::undecoded_columns()), export::stored_writer(request.topic.clone())),
-    };
-    let mut chunk = if is_csv { export::csv_head(&columns) } else { Vec::new() };
-    request.exported = Some(columns);
+    let columns = selection.or_else(|| is_csv.then(|| Arc::new(Query::all_columns())));
+    let exported = columns.clone().unwrap_or_else(|| Arc::new(Query::undecoded_columns()));
+    let text_columns = Arc::new(TextColumns::new(&exported));
+    request.exported = Some(exported.clone());
 
-    let mut run = SearchRun::open(v, &request, usize::MAX, |_| writer).await?;
+    // Begin again if a column turns out to be text, so that its first rows have the same type.
+    let (mut run, mut chunk, mut is_running) = loop {
+        let writer = match columns.clone() {
+            Some(query) if is_csv => export::csv_writer(query, text_columns.clone()),
+            Some(query) => export::json_writer(query),
+            None => {
+                let topic = super::open_topic(v, &request.topic).await?;
+                export::stored_writer(request.topic.clone(), SchemaOrigin::sample(&v.console.schemas, &topic).await)
+            }
+        };
+        let known_text = text_columns.count();
+        let mut run = SearchRun::open(v, &request, usize::MAX, |_| writer).await?;
+        let mut chunk = if is_csv { export::csv_head(&exported) } else { Vec::new() };
+        let is_running = begin(v, &mut run, &mut chunk).await?;
+        if text_columns.count() == known_text {
+            break (run, chunk, is_running);
+        }
+    };
+
+    let (content_type, extension) =
+        if is_csv { ("text/csv; charset=utf-8", "csv") } else { ("application/jsonl", "jsonl") };
+    let v = v.clone();
+    let reply = Reply::stream(content_type, async move |sink| {
+        loop {
+            if !chunk.is_empty() {
+                send_in_time(&sink, std::mem::take(&mut chunk), run.deadline()).await?;
+            }
+            if !is_running {
+                return Ok(());
+            }
+            is_running = step(&v, &mut run, &mut chunk).await?;
+        }
+    });
+    Ok(reply.download(format!("{}.{extension}", request.topic)))
+}
+
+/// Appends the rows that precede the start of the download to `chunk`, and returns true if more may follow.
+async fn begin(v: &Visit, run: &mut SearchRun, chunk: &mut Vec<u8>) -> PageResult<bool> {
     if let Some((partition, gap)) = run.range.gaps.first_key_value() {
         return Err(PageError::failed(match gap {
             ReadGap::OpenTransaction => tr!(
@@ -61,24 +97,9 @@ pub async fn export(v: &Visit) -> PageResult<Reply> {
     let explains_until = Instant::now() + EXPLAINED_TIME;
     let mut is_running = true;
     while is_running && chunk.len() < EXPLAINED_BYTES && Instant::now() < explains_until {
-        is_running = step(v, &mut run, &mut chunk).await?;
+        is_running = step(v, run, chunk).await?;
     }
-
-    let (content_type, extension) =
-        if is_csv { ("text/csv; charset=utf-8", "csv") } else { ("application/jsonl", "jsonl") };
-    let v = v.clone();
-    let reply = Reply::stream(content_type, async move |sink| {
-        loop {
-            if !chunk.is_empty() {
-                send_in_time(&sink, std::mem::take(&mut chunk), run.deadline()).await?;
-            }
-            if !is_running {
-                return Ok(());
-            }
-            is_running = step(&v, &mut run, &mut chunk).await?;
-        }
-    });
-    Ok(reply.download(format!("{}.{extension}", request.topic)))
+    Ok(is_running)
 }
 
 /// Appends the next rows to `chunk`, and returns true if more may follow. Fails as soon as the file cannot be complete.

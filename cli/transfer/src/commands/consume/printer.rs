@@ -9,12 +9,13 @@ use odradek_client::kafka::consumer::FetchedRecords;
 use odradek_client::text::json::{self, RecordEncodings};
 use odradek_operations::Client;
 use odradek_records::Record;
+use odradek_schemas::registry::RegistryFinder;
+use odradek_schemas::{SchemaOrigin, SchemaStore};
 use odradek_terminal::output::{self, OutputFormat};
 use serde_json::json;
 
 use super::decoding::RecordDecoder;
 use crate::args::ConsumeArgs;
-use crate::commands::schema_ids::ExportedSchemas;
 use crate::template::{ContentStyle, Template};
 
 const BUFFER_BYTES: usize = 64 << 10;
@@ -28,7 +29,7 @@ pub struct RecordPrinter {
     /// The number of records per topic and partition. `None` unless `--count` is given.
     counts: Option<BTreeMap<(String, i32), usize>>,
     /// The topics in which an export has met a schema ID.
-    exported: BTreeMap<String, ExportedSchemas>,
+    exported: BTreeMap<String, (SchemaStore, SchemaOrigin)>,
 }
 
 impl RecordPrinter {
@@ -91,16 +92,22 @@ impl RecordPrinter {
         found: &[FetchedRecords],
     ) -> Result<Vec<RecordEncodings>, ClientError> {
         let records = || found.iter().flat_map(|fetched| &fetched.records);
-        if !records().any(ExportedSchemas::applies_to) {
+        if !records().any(SchemaOrigin::applies_to) {
             return Ok(Vec::new());
         }
-        let schemas = match self.exported.entry(topic.to_owned()) {
+        let (store, origin) = match self.exported.entry(topic.to_owned()) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(Box::pin(ExportedSchemas::new(&self.client, topic)).await?),
+            Entry::Vacant(new) => {
+                let store = SchemaStore::new(RegistryFinder::new(&self.client, None)?);
+                let cluster = Box::pin(self.client.topic(topic)).await?;
+                let origin = Box::pin(SchemaOrigin::sample(&store, &cluster)).await;
+                new.insert((store, origin))
+            }
         };
         let mut encodings = Vec::new();
         for record in records() {
-            encodings.push(schemas.describe(record).await);
+            origin.look_up(store, record).await;
+            encodings.push(origin.describe(record));
         }
         Ok(encodings)
     }
