@@ -1,6 +1,7 @@
 //! Clients, frameworks and tools of other projects, unmodified.
 
 mod connect;
+mod differences;
 pub mod exactly_once;
 pub mod frameworks;
 mod go;

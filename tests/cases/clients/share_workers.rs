@@ -13,7 +13,10 @@ use odradek_tests::client::NewTopic;
 use odradek_tests::java::{class_path, java};
 use odradek_tests::process::Process;
 use odradek_tests::share::configure_group;
-use odradek_tests::{Client, Cluster, Spec, ensure_eq, go, scripts, wait_for};
+use odradek_tests::{Client, Cluster, Spec, ensure_eq, go, real, scripts, wait_for};
+use rdkafka::producer::{BaseProducer, Producer};
+
+use crate::protocol::transactions::send;
 
 const LIMIT: Duration = Duration::from_secs(90);
 const PARTITIONS: i32 = 3;
@@ -21,32 +24,83 @@ const BATCH: [&str; 6] = ["accept", "release", "accept", "accept", "reject", "re
 const BATCHES_A_STEP: i32 = 18;
 const DEAD_LETTERS: &str = "dlq.jobs";
 
+fn franz_go() -> Option<Command> {
+    let mut worker = Command::new(go::program()?);
+    worker.args(["franz-go", "share-worker"]);
+    Some(worker)
+}
+
+fn librdkafka() -> Option<Command> {
+    scripts::python("share_worker.py", &[])
+}
+
+fn java_client() -> Option<Command> {
+    class_path("java").map(|path| java(&path, "interop.ShareWorker", &[]))
+}
+
 #[test]
 fn franz_go_finishes_every_job() {
-    let Some(program) = go::program() else { return };
-    let mut worker = Command::new(program);
-    worker.args(["franz-go", "share-worker"]);
-    check(Some(worker));
+    check(franz_go(), survive_kills);
 }
 
 #[test]
 fn librdkafka_finishes_every_job() {
-    check(scripts::python("share_worker.py", &[]));
+    check(librdkafka(), survive_kills);
 }
 
 #[test]
 #[ignore = "long: further clients and frameworks"]
 fn java_finishes_every_job() {
-    check(class_path("java").map(|path| java(&path, "interop.ShareWorker", &[])));
+    check(java_client(), survive_kills);
 }
 
 #[test]
 #[ignore = "long: further clients and frameworks"]
 fn spring_finishes_every_job() {
-    check(class_path("spring").map(|path| java(&path, "jobs.ShareWorker", &[])));
+    check(class_path("spring").map(|path| java(&path, "jobs.ShareWorker", &[])), survive_kills);
 }
 
-fn check(worker: Option<Command>) {
+#[test]
+#[ignore = "long: further clients and frameworks"]
+fn each_library_finishes_every_job_where_delivery_differs_from_kafkas() {
+    for worker in [franz_go(), librdkafka(), java_client()] {
+        check(worker, meet_differences);
+    }
+}
+
+fn survive_kills(run: &mut WorkerRun<'_>) -> anyhow::Result<()> {
+    run.without_faults()?;
+    run.with_kills()
+}
+
+/// A throttled member still gets its records, a retry comes in a batch that has only the acquired records, the last attempt comes
+/// alone, and the client never sees the offsets of markers and of aborted records.
+fn meet_differences(run: &mut WorkerRun<'_>) -> anyhow::Result<()> {
+    let configs = [
+        ("odradek.share.retry.backoff.ms", "200"),
+        ("share.delivery.count.limit", "2"),
+        ("share.isolation.level", "read_committed"),
+    ];
+    configure_group(run.cluster.bootstrap(), "workers", &configs)?;
+    run.cluster.cli().ok("quota set --default-client-id consumer_byte_rate=500")?;
+
+    let producer: BaseProducer = real::config(run.cluster.bootstrap()).set("transactional.id", "writer").create()?;
+    producer.init_transactions(LIMIT)?;
+    for (job, commits) in [("accept-committed", true), ("accept-aborted", false)] {
+        producer.begin_transaction()?;
+        send(&producer, "jobs", 0, job)?;
+        producer.flush(LIMIT)?;
+        if commits {
+            producer.commit_transaction(LIMIT)?;
+            run.jobs.insert(job.to_owned());
+        } else {
+            producer.abort_transaction(LIMIT)?;
+        }
+    }
+    run.without_faults()
+}
+
+fn check(worker: Option<Command>, steps: fn(&mut WorkerRun<'_>) -> anyhow::Result<()>) {
     let Some(mut worker) = worker else { return };
     let spec =
         Spec::new(1, 3).set("offsets.topic.num.partitions", 1).set("share.coordinator.state.topic.num.partitions", 3);
@@ -63,7 +117,7 @@ fn check(worker: Option<Command>) {
         worker.arg(cluster.bootstrap());
         let worker = Process::start(worker, &cluster.scratch("worker")?.join("log"))?;
         let mut run = WorkerRun { cluster, client, worker, jobs: BTreeSet::new() };
-        run.without_faults().and_then(|()| run.with_kills()).with_context(|| run.report().remarks)
+        steps(&mut run).with_context(|| run.report().remarks)
     });
 }
 

@@ -12,6 +12,8 @@
 //	                                       commits and aborts transactions until FILE is there, and prints DONE
 //	interop CLIENT reread BOOTSTRAP TOPIC GROUP FILE
 //	                                       reads the topic, and again when FILE is there
+//	interop CLIENT send BOOTSTRAP TOPIC FILE
+//	                                       produces each line of FILE, and prints its outcome
 //	interop kafka-go pooled BOOTSTRAP TOPIC
 //	                                       runs the transactions of several workers on one pool of connections
 //	interop franz-go share-worker BOOTSTRAP
@@ -103,6 +105,9 @@ func main() {
 	case "survive":
 		check(len(os.Args) == 5, "survive needs a file")
 		survive(c, os.Args[4])
+	case "send":
+		check(len(os.Args) == 6, "send needs a topic and a file")
+		sendLines(c, os.Args[4], os.Args[5])
 	case "exactly-once":
 		f, able := c.(*franz)
 		check(able, "%s has no transactional sessions", name)

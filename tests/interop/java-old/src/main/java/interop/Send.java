@@ -1,0 +1,32 @@
+package interop;
+
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.Map;
+import java.util.concurrent.ExecutionException;
+import org.apache.kafka.clients.producer.KafkaProducer;
+import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.common.serialization.StringSerializer;
+
+/**
+ * A producer for tests/cases/clients/differences.rs, which describes what it does and prints.
+ *
+ * <pre>
+ * BOOTSTRAP TOPIC FILE
+ * </pre>
+ */
+public final class Send {
+    public static void main(String[] args) throws Exception {
+        Map<String, Object> settings = Map.of("bootstrap.servers", args[0], "enable.idempotence", "true");
+        try (var producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer())) {
+            for (String value : Files.readAllLines(Path.of(args[2]))) {
+                try {
+                    producer.send(new ProducerRecord<>(args[1], value)).get();
+                    System.out.println("ACKED");
+                } catch (ExecutionException error) {
+                    System.out.println("FAILED " + error.getCause());
+                }
+            }
+        }
+    }
+}
