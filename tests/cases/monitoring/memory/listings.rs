@@ -61,7 +61,7 @@ fn list_all(count: usize) {
         let names = Vec::from_iter((0..count).map(|number| Str::from(format!("topic-{number}"))));
         let connection = &mut connect(&node.address)?;
         let listed = fill(connection, &names)
-            .and_then(|()| owners::fill(connection, &names))
+            .and_then(|()| fill_owners(&node.address, &names))
             .and_then(|()| list_at_once(&node.address, &names));
         let log = fs::read_to_string(broker.log())?;
         ensure!(broker.exited().is_none(), "the broker has ended: {listed:?}\n{log}");
@@ -104,6 +104,15 @@ fn fill(connection: &mut Connection, names: &[Str]) -> anyhow::Result<()> {
         })?;
     }
     Ok(())
+}
+
+/// Each commit waits for the disk, so many connections share the work.
+fn fill_owners(address: &str, names: &[Str]) -> anyhow::Result<()> {
+    std::thread::scope(|scope| {
+        let parts = names.chunks(names.len().div_ceil(16));
+        let clients = Vec::from_iter(parts.map(|part| scope.spawn(move || owners::fill(&mut connect(address)?, part))));
+        clients.into_iter().try_for_each(|client| client.join().expect("no panic"))
+    })
 }
 
 fn list_at_once(address: &str, names: &[Str]) -> anyhow::Result<()> {
