@@ -1,12 +1,15 @@
 //! Three brokers that replicate over sockets.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use odradek_common::{ErrorCode, Offset, TopicId, TopicIdPartition};
 use odradek_metadata::CommittedStart;
+use odradek_node::World;
 
 use super::cluster::{Cluster, LIMIT, batch, entry, idempotent_batch, tp};
+use super::splitting::Machine;
 
 /// A follower that lags leaves the ISR soon, yet not because a busy machine let it wait.
 const FAST: &str = "replica.lag.time.max.ms=2000\nreplica.fetch.wait.max.ms=200\n";
@@ -240,9 +243,9 @@ async fn a_topic_that_is_made_while_fetches_wait_is_replicated_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_topics_join_the_fetch_sessions_that_are_open() {
-    // On a busy disk, the fetcher would split, which opens a session too.
-    let fs = odradek_test_disks::MemFs::new();
-    let mut cluster = Cluster::start_in_memory(&fs, 2, "replica.fetch.wait.max.ms=25000").await;
+    // With a second core, a fetcher whose appends are slow or preempted would split, which opens a session too.
+    let world = World { fs: Arc::new(odradek_test_disks::MemFs::new()), tasks: Machine::new(1), ..World::real() };
+    let mut cluster = Cluster::start_in(world, true, 2, "replica.fetch.wait.max.ms=25000").await;
     let at_rest = cluster.create_topic("at-rest", &[&[1, 2][..]; 500], &[]);
     for partition in 0..500 {
         cluster.until_leads(1, tp(at_rest, partition)).await;

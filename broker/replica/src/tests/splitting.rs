@@ -14,10 +14,17 @@ use super::gate::GateFs;
 
 const CORES: usize = 3;
 
-/// A machine with [`CORES`] cores, which counts the tasks that serve.
-struct Machine {
+/// A machine with a given number of cores, which counts the tasks that serve.
+pub struct Machine {
     real: Arc<dyn Spawn>,
+    cores: usize,
     serving: AtomicUsize,
+}
+
+impl Machine {
+    pub fn new(cores: usize) -> Arc<Self> {
+        Arc::new(Self { real: World::real().tasks, cores, serving: AtomicUsize::new(0) })
+    }
 }
 
 impl Spawn for Machine {
@@ -35,16 +42,15 @@ impl Spawn for Machine {
     }
 
     fn cores(&self) -> usize {
-        CORES
+        self.cores
     }
 }
 
 /// Broker 2 follows eight partitions of broker 1, and each of its writes takes a while.
 async fn slow_follower(config: &str) -> (Cluster, Vec<TopicIdPartition>, Arc<Machine>) {
     let fs = GateFs::new(&MemFs::new());
-    let real = World::real();
-    let machine = Arc::new(Machine { real: real.tasks.clone(), serving: AtomicUsize::new(0) });
-    let world = World { fs: Arc::new(fs.clone()), tasks: machine.clone(), ..real };
+    let machine = Machine::new(CORES);
+    let world = World { fs: Arc::new(fs.clone()), tasks: machine.clone(), ..World::real() };
     let mut cluster = Cluster::start_in(world, true, 2, config).await;
     let topic = cluster.create_topic("t", &[&[1, 2][..]; 8], &[]);
     let partitions: Vec<_> = (0..8).map(|partition| tp(topic, partition)).collect();
