@@ -56,7 +56,9 @@ pub async fn describe(call: Call, request: proto::QuorumStatusRequest) -> Result
         let reports = others.values().flatten().chain([&own]).flat_map(|view| &view.controllers);
         let heard = reports.filter(|report| report.controller_id == id).map(|report| report.last_fetch_timestamp_ms);
         controller.last_fetch_timestamp_ms = heard.max().unwrap_or(-1);
-        controller.reachable = Some(others.get(&id).is_none_or(Result::is_ok));
+        // A controller that knows no members has an empty directory, so the voter with its ID is still the lost disk.
+        let is_member = |view: &proto::QuorumStatusResponse| !controller.voter || !view.controllers.is_empty();
+        controller.reachable = Some(others.get(&id).is_none_or(|view| view.as_ref().is_ok_and(is_member)));
     }
 
     // Raft notices a dead controller only after a timeout. A failed call, such as a refused connection, counts as proof

@@ -142,6 +142,9 @@ fn a_new_disk_counts_only_after_it_has_caught_up() {
         // The controller that knows no members leaves the answer to the next one.
         let status = Cli::admin(&format!("{},{}", lost.address, behind.address)).run("quorum status")?;
         ensure!(status.out.contains(&behind.address), "{status}");
+        // The new disk answers, but not as the voter.
+        let is_unreachable = |line: &str| line.contains(&lost.address) && line.contains("unreachable");
+        ensure!(status.out.lines().any(is_unreachable), "{status}");
 
         complete.start()?;
         wait_for("the new directory", LIMIT, || Ok((directory_of(cluster, lost.id)? != former).then_some(())))?;
