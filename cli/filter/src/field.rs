@@ -67,21 +67,22 @@ struct PathStep {
     node: usize,
 }
 
-/// The place of each node's field in the JSON text. It is empty if the field is missing.
-type Spans = [Range<usize>];
+/// The place of each node's field in the JSON text. It is empty if the field is missing. No record has 4 GiB.
+type Spans = [Range<u32>];
 type NodeList = SmallVec<usize, 2>;
 
 /// The fields of one value.
 pub struct FoundFields<'a> {
     json: &'a str,
-    spans: SmallVec<Range<usize>, 8>,
+    spans: SmallVec<Range<u32>, 8>,
 }
 
 impl<'a> FoundFields<'a> {
     /// Returns the field's JSON text exactly as it is written, or `None` if the value is not JSON or lacks the field.
     #[inline]
     pub fn json(&self, slot: FieldSlot) -> Option<&'a str> {
-        self.json.get(self.spans.get(slot.0)?.clone()).filter(|json| !json.is_empty())
+        let span = self.spans.get(slot.0)?;
+        self.json.get(span.start as usize..span.end as usize).filter(|json| !json.is_empty())
     }
 }
 
@@ -146,7 +147,7 @@ impl FieldSet {
             Peek::Array if !node.items.is_empty() => self.read_items(parser, node, spans)?,
             _ => skip(parser, kind)?,
         }
-        spans[index] = start..parser.current_index();
+        spans[index] = start as u32..parser.current_index() as u32;
         Ok(())
     }
 

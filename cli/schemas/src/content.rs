@@ -256,6 +256,12 @@ impl ContentDecoder {
         Ok(Content::of(raw, format, json))
     }
 
+    /// Returns true if `raw` is plain text or JSON, which [`Self::decode`] would return unchanged.
+    #[inline]
+    pub fn keeps<'h>(&self, raw: &[u8], headers: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)>) -> bool {
+        self.internal.is_none() && self.is_plain(raw) && SchemaFrame::in_headers(self.part, raw, headers).is_none()
+    }
+
     #[inline]
     fn is_plain(&self, raw: &[u8]) -> bool {
         self.format == ContentFormat::Automatic

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
-use odradek_client::text::json::StoredEncoding;
+use odradek_client::text::json::{self, RecordEncodings, StoredEncoding};
 use odradek_records::Record;
 
 use crate::encoder::default_subject;
@@ -16,6 +16,12 @@ use crate::{
     Content, ContentDecoder, ContentEncoder, ContentFormat, EncodeError, EncoderChoice, EncoderError, RecordPart,
     RegistrySchemas, Schema, SchemaId, SchemaStore, named_schema,
 };
+
+/// Appends a line of `consume --output json`. The writer is generic, and this function compiles it in an optimised crate.
+#[inline(never)]
+pub fn append_json_line(out: &mut Vec<u8>, topic: &str, partition: i32, record: &Record, encodings: &RecordEncodings) {
+    json::write_decoded(out, topic, partition, record, encodings).expect("memory accepts every write");
+}
 
 impl ContentDecoder {
     /// Describes how `content`, which this decoder has returned for `record`, is stored. Returns `None` if it was not

@@ -4,8 +4,8 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use serde::Deserializer;
-use serde::de::{Error, MapAccess, Visitor};
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 /// The name of an object's member, and the JSON of its value.
@@ -25,6 +25,7 @@ pub fn items(json: &str) -> Option<Vec<&RawValue>> {
 }
 
 /// Returns the text of `json`, which must be valid JSON. Returns `None` unless it is a string of whole characters.
+#[inline]
 pub fn string(json: &str) -> Option<Cow<'_, str>> {
     let inner = json.strip_prefix('"')?.strip_suffix('"')?;
     if inner.bytes().any(|byte| byte == b'\\') {
@@ -33,6 +34,9 @@ pub fn string(json: &str) -> Option<Cow<'_, str>> {
         Some(inner.into())
     }
 }
+
+#[derive(Deserialize)]
+struct MemberName<'a>(#[serde(borrow)] Cow<'a, str>);
 
 struct MemberVisitor;
 
@@ -45,8 +49,8 @@ impl<'de> Visitor<'de> for MemberVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
         let mut members = Vec::with_capacity(16);
-        while let Some((name, value)) = object.next_entry::<&'de RawValue, &'de RawValue>()? {
-            members.push((string(name.get()).ok_or_else(|| A::Error::custom("an invalid name"))?, value.get()));
+        while let Some((MemberName(name), value)) = object.next_entry::<_, &'de RawValue>()? {
+            members.push((name, value.get()));
         }
         Ok(members)
     }

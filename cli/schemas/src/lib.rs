@@ -49,6 +49,7 @@ pub use self::content::{
 };
 pub use self::encode_error::EncodeError;
 pub use self::encoder::{ContentEncoder, EncoderChoice, EncoderError};
+pub use self::export::append_json_line;
 pub use self::file::{SchemaFile, SchemaFileError};
 pub use self::origin::SchemaOrigin;
 pub use self::output::{DECODED_BYTES_MAX, indented};

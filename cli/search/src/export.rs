@@ -8,7 +8,7 @@ use odradek_common::Offset;
 use odradek_common::time::Timestamp;
 use odradek_filter::readable_json;
 use odradek_records::{Record, RecordHeader};
-use odradek_schemas::SchemaOrigin;
+use odradek_schemas::{SchemaOrigin, append_json_line};
 use odradek_terminal::csv::{CsvCell, is_long_integer, write_row};
 
 use crate::sql::{Query, SqlValue};
@@ -116,8 +116,7 @@ fn stored_line(topic: &str, origin: &SchemaOrigin, view: &RecordView<'_>) -> Vec
         headers: view.headers.map(header).collect(),
     };
     let mut line = Vec::with_capacity(2 * ROW_BYTES + view.size());
-    odradek_client::text::json::write_decoded(&mut line, topic, view.partition, &record, &origin.describe(&record))
-        .expect("memory accepts every write");
+    append_json_line(&mut line, topic, view.partition, &record, &origin.describe(&record));
     line
 }
 

@@ -50,39 +50,33 @@ impl RecordMatcher {
         }
     }
 
-    /// Returns the record if it matches. The parts that its row uses are decoded only if `is_shown` is true.
+    /// Returns true if `record` matches, and decodes it in place, because moving it would take as long as most tests. The
+    /// parts that only its row uses are decoded if `is_shown` is true.
     #[inline]
-    pub fn test<'a>(
-        &mut self,
-        view: RecordView<'a>,
-        is_shown: bool,
-    ) -> Result<Option<DecodedRecord<'a>>, MissingSchema> {
-        if !self.times.contains(&view.timestamp.min(i64::MAX - 1)) {
-            return Ok(None);
+    pub fn test(&mut self, record: &mut DecodedRecord<'_>, is_shown: bool) -> Result<bool, MissingSchema> {
+        if !self.times.contains(&record.view.timestamp.min(i64::MAX - 1)) {
+            return Ok(false);
         }
 
-        let content = |decoder: &ContentDecoder, raw: Option<&'a [u8]>, decodes: bool| match raw {
-            Some(raw) if decodes => decoder.decode(raw, view.key, view.headers, &self.schemas).map(Some),
-            raw => Ok(raw.map(Content::plain)),
-        };
-        let mut record = DecodedRecord {
-            view,
-            key: content(&self.key_decoder, view.key, self.reads_key)?,
-            value: content(&self.value_decoder, view.value, self.reads_value)?,
-        };
+        if self.reads_key {
+            self.decode(&self.key_decoder, &record.view, &mut record.key)?;
+        }
+        if self.reads_value {
+            self.decode(&self.value_decoder, &record.view, &mut record.value)?;
+        }
         self.has_decoded |= [&record.key, &record.value].into_iter().flatten().any(Content::is_decoded);
 
         let key = record.key.as_ref().map(Content::readable);
         let value = record.value.as_ref().map(Content::readable);
-        let matches = self.filter.matches(key, value, view.headers)
-            && self.query.as_ref().is_none_or(|query| query.matches(&record));
+        let matches = self.filter.matches(key, value, record.view.headers)
+            && self.query.as_ref().is_none_or(|query| query.matches(record));
 
         // Decode the parts that no condition needed only now that the record has a row.
-        if matches && is_shown && !self.reads_key {
-            record.key = content(&self.key_decoder, view.key, self.key_use != ContentUse::Unused)?;
+        if matches && is_shown && !self.reads_key && self.key_use != ContentUse::Unused {
+            self.decode(&self.key_decoder, &record.view, &mut record.key)?;
         }
-        if matches && is_shown && !self.reads_value {
-            record.value = content(&self.value_decoder, view.value, self.value_use != ContentUse::Unused)?;
+        if matches && is_shown && !self.reads_value && self.value_use != ContentUse::Unused {
+            self.decode(&self.value_decoder, &record.view, &mut record.value)?;
         }
 
         let problem = doubt(record.value.as_ref(), self.reads_value || self.value_use == ContentUse::Inspected)
@@ -91,7 +85,22 @@ impl RecordMatcher {
             self.undecoded += 1;
             self.first_problem.get_or_insert_with(|| problem.clone());
         }
-        Ok(matches.then_some(record))
+        Ok(matches)
+    }
+
+    #[inline(always)]
+    fn decode(
+        &self,
+        decoder: &ContentDecoder,
+        view: &RecordView<'_>,
+        content: &mut Option<Content<'_>>,
+    ) -> Result<(), MissingSchema> {
+        if let Some(content) = content
+            && !decoder.keeps(content.raw, view.headers)
+        {
+            *content = decoder.decode(content.raw, view.key, view.headers, &self.schemas)?;
+        }
+        Ok(())
     }
 }
 

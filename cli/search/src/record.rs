@@ -63,6 +63,14 @@ pub struct DecodedRecord<'a> {
     pub value: Option<Content<'a>>,
 }
 
+impl<'a> DecodedRecord<'a> {
+    /// Returns the record with its key and value as they are stored.
+    #[inline]
+    pub fn plain(view: RecordView<'a>) -> Self {
+        Self { view, key: view.key.map(Content::plain), value: view.value.map(Content::plain) }
+    }
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use proptest::test_runner::{Config, RngSeed};

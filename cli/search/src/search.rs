@@ -261,8 +261,9 @@ impl Search {
 
             let view = RecordView::of(index, &batch.header, &raw);
             let writer = self.writer.as_ref().filter(|_| self.rows_left > 0 || self.order != SearchOrder::Arrival);
-            let found = match self.matcher.test(view, writer.is_some()) {
-                Ok(found) => found,
+            let mut record = DecodedRecord::plain(view);
+            let matches = match self.matcher.test(&mut record, writer.is_some()) {
+                Ok(matches) => matches,
                 Err(missing) => return Ok(ScanOutcome::NeedsSchema(missing)),
             };
             let sort_key = if self.merges_by_offset { view.offset } else { view.timestamp };
@@ -270,9 +271,9 @@ impl Search {
             self.counts.reached = Some(view.timestamp);
             unchecked_bytes += raw.bytes.len() as u64;
 
-            match (found, writer) {
-                (None, _) => {}
-                (Some(record), Some(writer)) => {
+            match writer {
+                _ if !matches => {}
+                Some(writer) => {
                     let row = PendingRow { offset: view.offset, sort_key, bytes: writer(&record) };
                     unchecked_bytes += row.bytes.len() as u64;
                     if self.order == SearchOrder::Arrival {
@@ -282,8 +283,8 @@ impl Search {
                         partition.add_row(row, self.rows_left, pending_bytes_max);
                     }
                 }
-                (Some(_), None) if self.writer.is_some() => self.counts.omitted += 1,
-                (Some(_), None) => self.counts.found += 1,
+                None if self.writer.is_some() => self.counts.omitted += 1,
+                None => self.counts.found += 1,
             }
 
             // Charge a fixed extra cost per record, because a decoded value may be far larger than its record.

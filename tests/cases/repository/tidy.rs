@@ -66,7 +66,6 @@ fn crates_use_only_what_the_architecture_allows() {
             &[
                 "odradek-common",
                 "odradek-records",
-                "odradek-client",
                 "odradek-filter",
                 "odradek-schemas",
                 "odradek-terminal",

@@ -6,11 +6,11 @@ use std::io::{self, IsTerminal, Write};
 
 use odradek_client::error::ClientError;
 use odradek_client::kafka::consumer::FetchedRecords;
-use odradek_client::text::json::{self, RecordEncodings};
+use odradek_client::text::json::RecordEncodings;
 use odradek_operations::Client;
 use odradek_records::Record;
 use odradek_schemas::registry::RegistryFinder;
-use odradek_schemas::{SchemaOrigin, SchemaStore};
+use odradek_schemas::{SchemaOrigin, SchemaStore, append_json_line};
 use odradek_terminal::output::{self, OutputFormat};
 use serde_json::json;
 
@@ -116,15 +116,22 @@ impl RecordPrinter {
     fn write_all(&mut self, topic: &str, found: &[FetchedRecords], encodings: &[RecordEncodings]) -> io::Result<()> {
         let undecoded = RecordEncodings::default();
         let mut encodings = encodings.iter();
-        let mut out = io::BufWriter::with_capacity(BUFFER_BYTES, io::stdout().lock());
+        let mut out = io::stdout().lock();
+        let mut buffer = Vec::with_capacity(2 * BUFFER_BYTES);
         for FetchedRecords { partition, records, .. } in found {
-            match &mut self.counts {
-                Some(counts) => *counts.entry((topic.to_owned(), *partition)).or_default() += records.len(),
-                None => records.iter().try_for_each(|record| {
-                    self.write(&mut out, topic, *partition, record, encodings.next().unwrap_or(&undecoded))
-                })?,
+            if let Some(counts) = &mut self.counts {
+                *counts.entry((topic.to_owned(), *partition)).or_default() += records.len();
+                continue;
+            }
+            for record in records {
+                self.write(&mut buffer, topic, *partition, record, encodings.next().unwrap_or(&undecoded))?;
+                if buffer.len() >= BUFFER_BYTES {
+                    out.write_all(&buffer)?;
+                    buffer.clear();
+                }
             }
         }
+        out.write_all(&buffer)?;
         out.flush()
     }
 
@@ -148,7 +155,7 @@ impl RecordPrinter {
 
     fn write(
         &self,
-        out: &mut impl Write,
+        out: &mut Vec<u8>,
         topic: &str,
         partition: i32,
         record: &Record,
@@ -156,7 +163,10 @@ impl RecordPrinter {
     ) -> io::Result<()> {
         match self.format {
             OutputFormat::Text => self.template.write(out, (topic, partition), record, &self.style),
-            OutputFormat::Json => json::write_decoded(out, topic, partition, record, encodings),
+            OutputFormat::Json => {
+                append_json_line(out, topic, partition, record, encodings);
+                Ok(())
+            }
             OutputFormat::Tsv => {
                 let key = self.cell(record.key.as_deref());
                 let value = self.cell(record.value.as_deref());

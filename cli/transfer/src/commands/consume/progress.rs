@@ -4,6 +4,7 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
+use bytes::Bytes;
 use odradek_client::kafka::consumer::FetchedRecords;
 use odradek_client::text::time;
 use odradek_client::text::units;
@@ -59,8 +60,8 @@ impl ReadProgress {
 
     /// Counts records before they are filtered.
     pub fn count(&mut self, fetched: &FetchedRecords) {
-        let contents = fetched.records.iter().flat_map(|record| [&record.key, &record.value]).flatten();
-        self.bytes += contents.map(|content| content.len() as u64).sum::<u64>();
+        let length = |content: &Option<Bytes>| content.as_ref().map_or(0, |content| content.len() as u64);
+        self.bytes += fetched.records.iter().map(|record| length(&record.key) + length(&record.value)).sum::<u64>();
         self.offsets += fetched.offsets.end.abs_diff(fetched.offsets.start);
         self.records += fetched.records.len() as u64;
         self.reached_ms = fetched.records.last().map(|record| record.timestamp.0).or(self.reached_ms);
