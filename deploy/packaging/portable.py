@@ -77,7 +77,7 @@ def crate_settings(root: Path) -> list[str]:
     overrides = manifest.partition("[profile.release.package]")[2].partition("\n[")[0]
     unoptimised = re.findall(r"^([\w-]+)\.opt-level = 0$", overrides, re.MULTILINE)
     return [
-        *(f"{crate}.opt-level='z'" for crate in [*unoptimised, "odradek-transfer"]),
+        *(f"{crate}.opt-level='z'" for crate in unoptimised),
         *(f"{crate}.opt-level=3" for crate in OPTIMISED_CRATES),
         # Each further unit has its own copies of generic functions.
         *(f"{crate}.codegen-units=1" for crate in ("odradek-cli", "odradek-console")),

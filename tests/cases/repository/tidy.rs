@@ -63,13 +63,7 @@ fn crates_use_only_what_the_architecture_allows() {
         ),
         (
             "odradek-search",
-            &[
-                "odradek-common",
-                "odradek-records",
-                "odradek-filter",
-                "odradek-schemas",
-                "odradek-terminal",
-            ],
+            &["odradek-common", "odradek-records", "odradek-filter", "odradek-schemas", "odradek-terminal"],
         ),
         (
             "odradek-console",
