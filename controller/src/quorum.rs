@@ -110,6 +110,17 @@ pub fn node_conditions(world: &World, node: &RaftNode, security: &ControllerSecu
         remedy: "restart the controller with those configs".to_owned(),
         since_ms: world.timestamp().0,
     }));
+
+    // The quorum lacks a voter for as long as a disk is being replaced, even if the new one does not respond.
+    let membership = node.roster.membership();
+    conditions.extend(membership.observers().filter(|id| membership.members[id].is_joining).map(|id| NodeCondition {
+        node: NodeName { kind: NodeKind::Controller, id: number(id).0 }.to_string(),
+        event: ProblemKind::QuorumNotJoined.event().to_owned(),
+        subject: String::new(),
+        message: "this controller has a new disk, and votes only when it has caught up".to_owned(),
+        remedy: "keep it running, and stop no other controller until it votes".to_owned(),
+        since_ms: world.timestamp().0,
+    }));
     conditions
 }
 
