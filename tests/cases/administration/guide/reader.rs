@@ -13,8 +13,8 @@ use odradek_tests::process::spawn;
 
 use super::page::{GuidePage, GuideStep, is_as_shown};
 
-/// The slowest command is one that starts a cluster or moves replicas.
-pub(super) const COMMAND_LIMIT: Duration = Duration::from_secs(60);
+/// The slowest command restarts six nodes in turn, which takes a minute on a busy machine.
+pub(super) const COMMAND_LIMIT: Duration = Duration::from_secs(180);
 /// The longest wait for output that a script marks with `# until`.
 const UNTIL_LIMIT: Duration = Duration::from_secs(30);
 const UNTIL_PAUSE: Duration = Duration::from_millis(100);
