@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::transaction::{NamedPartition, Producer, TRANSACTIONS_TOPIC, TransactionVersion};
-use odradek_common::{BrokerId, ErrorCode};
+use odradek_common::{BrokerId, ErrorCode, PartitionIndex};
 use odradek_wire::add_partitions_to_txn_request::{AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
 use odradek_wire::{AddPartitionsToTxnRequest, Str};
 
@@ -24,6 +24,7 @@ pub const VERIFICATIONS_MAX: usize = 4;
 /// The timeout of the request to the coordinator. It is longer than the coordinator waits for the previous transaction
 /// by default.
 const TIMEOUT: Duration = Duration::from_secs(5);
+const MOVE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Whether the broker verifies or adds the partitions of a transactional write. This depends on the client's request
 /// version.
@@ -62,7 +63,13 @@ impl Api {
             Some(broker) if broker == self.broker_id => {
                 self.enlist_here(transactional_id, producer, partitions, enlisting).await
             }
-            Some(broker) => self.enlist_at(broker, transactional_id, producer, &partitions, enlisting).await,
+            Some(broker) => tokio::select! {
+                biased;
+                errors = self.enlist_at(broker, transactional_id, producer, &partitions, enlisting) => errors,
+                () = self.until_moved(broker, transactional_id, &partitions) => {
+                    vec![ErrorCode::NetworkException; partitions.len()]
+                }
+            },
         };
         self.counters.verification_times.record_duration(self.world.instant().saturating_since(began));
         self.counters.verification_failures.add(errors.iter().filter(|error| error.is_error()).count() as u64);
@@ -74,6 +81,24 @@ impl Api {
         let topic = image.topic_by_name(TRANSACTIONS_TOPIC)?;
         let leader = topic.partition(self.transactions.partition_for(transactional_id))?.leader;
         (leader == self.broker_id || image.is_alive(leader)).then_some(leader)
+    }
+
+    /// Waits until an overdue request to `coordinator` has become useless, because that broker or this one has been
+    /// replaced. After a cut between the two, the producer would otherwise wait for the whole timeout.
+    async fn until_moved(&self, coordinator: BrokerId, transactional_id: &str, partitions: &[NamedPartition]) {
+        loop {
+            self.world.sleep(MOVE_CHECK_INTERVAL).await;
+            let image = self.cache.image();
+            let is_led_here = |(topic, index): &NamedPartition| {
+                let partition = image.topic_by_name(topic).and_then(|topic| topic.partition(PartitionIndex(*index)));
+                partition.is_some_and(|partition| partition.leader == self.broker_id)
+            };
+            if self.coordinator_of_transaction(transactional_id) != Some(coordinator)
+                || !partitions.iter().any(is_led_here)
+            {
+                return;
+            }
+        }
     }
 
     async fn enlist_here(
