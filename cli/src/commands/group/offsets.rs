@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use odradek_client::error::{ClientError, MissingName};
@@ -26,6 +27,8 @@ use crate::args::{GroupSelection, LossFlags, PartitionSelection, ResetOffsetsArg
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// The most groups that are reset at a time.
 const GROUPS_AT_ONCE: usize = 50;
+/// A chunk of groups that is reset within this time has not overloaded the cluster.
+const QUICK_CHUNK_TIME: Duration = Duration::from_millis(500);
 /// A reset through the brokers asks each leader for up to three offsets at once, and also needs the metadata, the
 /// coordinator and a controller.
 const CONNECTIONS_PER_BROKER: usize = 3;
@@ -105,13 +108,20 @@ pub async fn reset(context: &Context, mut command: ResetOffsetsArgs) -> Result<(
     let at_once = if selected.len() > 1 { groups_at_once(context).await? } else { 1 };
     let mut admins: Vec<ClusterAdmin> =
         selected.iter().take(at_once).map(|_| context.admin()).collect::<Result<_, _>>()?;
+    let mut pace = ResetPace { groups: 1, groups_max: at_once, first_time: None };
+    let mut rest = selected.as_slice();
     let mut follows = false;
     // A chunk is finished before it is printed, so that a slow reader of the output lets no call time out.
-    for chunk in selected.chunks(at_once) {
+    while !rest.is_empty() {
+        let (chunk, later) = rest.split_at(pace.groups.min(rest.len()));
+        rest = later;
+        let began = Instant::now();
         let calls = chunk.iter().zip(&mut admins).map(|((group, resets), admin)| {
             reset_offsets(admin, group, task.command.share, resets.clone(), !task.command.execute)
         });
         let outcomes = join_all(calls).await;
+        pace.on_chunk(began.elapsed());
+
         for ((group, _), outcome) in chunk.iter().zip(outcomes) {
             let reported = async { report(context, &task, group, outcome?, follows).await };
             match reported.await {
@@ -122,6 +132,22 @@ pub async fn reset(context: &Context, mut command: ResetOffsetsArgs) -> Result<(
         }
     }
     output::fail_with_all(failures)
+}
+
+/// Raises the number of simultaneous resets only while they wait for the network. Once they wait for each other, more
+/// of them would delay the controller's heartbeats, and time out.
+struct ResetPace {
+    groups: usize,
+    groups_max: usize,
+    /// How long the first group took, on its own.
+    first_time: Option<Duration>,
+}
+
+impl ResetPace {
+    fn on_chunk(&mut self, time: Duration) {
+        let is_quick = time <= QUICK_CHUNK_TIME.max(2 * *self.first_time.get_or_insert(time));
+        self.groups = if is_quick { self.groups * 4 } else { self.groups / 2 }.clamp(1, self.groups_max);
+    }
 }
 
 /// Returns how many resets may run at a time without using up the file descriptors.
@@ -432,6 +458,19 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn resets_overlap_while_they_wait_for_the_network() {
+        let sizes = |latency_ms: u64, work_ms: u64| {
+            let mut pace = ResetPace { groups: 1, groups_max: GROUPS_AT_ONCE, first_time: None };
+            [(); 6].map(|()| {
+                pace.on_chunk(Duration::from_millis(latency_ms + work_ms * pace.groups as u64));
+                pace.groups
+            })
+        };
+        assert_eq!(sizes(2000, 1), [4, 16, 50, 50, 50, 50]);
+        assert_eq!(sizes(0, 300), [4, 2, 8, 4, 2, 8]);
+    }
 
     const NONE: ResetTarget = ResetTarget {
         to_earliest: false,
