@@ -87,6 +87,11 @@ impl PeerContact {
         self.peer == peer
     }
 
+    /// See [`FetchRhythm::is_expired`].
+    pub fn is_expired(&self, now: Instant) -> bool {
+        self.rhythm.lock().is_expired(now)
+    }
+
     /// See [`FetchRhythm::on_fetch`].
     pub fn on_fetch(&self, wait_max: Duration, now: Instant) {
         self.rhythm.lock().on_fetch(wait_max, now);

@@ -16,6 +16,7 @@ pub(super) mod write_back;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_core::partition::JOINING_WAIT_MAX;
 use odradek_broker_storage::{Log, LogDirs};
 use odradek_common::Uuid;
 use odradek_common::time::{Now, Timestamp};
@@ -41,10 +42,11 @@ pub(super) struct Maintenance {
 }
 
 impl Maintenance {
-    /// Makes leaders propose the removal of lagging followers from the ISR, until the broker shuts down.
+    /// Makes leaders propose the removal of lagging followers from the ISR, and stop waiting for joining followers that
+    /// have gone. Runs until the broker shuts down.
     pub async fn watch_lag(self: Arc<Self>, lag_max: Duration) {
         loop {
-            self.world.sleep(lag_max / 2).await;
+            self.world.sleep((lag_max / 2).min(JOINING_WAIT_MAX / 2)).await;
             let image = self.partition_map.image();
             let tick = |id| {
                 let Some(partition) = self.partition_map.if_needing(PartitionPass::Lag, id, Partition::needs_ticks)

@@ -47,7 +47,8 @@ impl Decider {
             return;
         };
 
-        let ends = BTreeSet::from_iter(links.into_iter().flatten());
+        // The reports of one fault begin at different times.
+        let ends = BTreeSet::from_iter(reports.iter().flat_map(|(reporter, peer, _)| [*reporter, *peer]));
         let stalled = self.dispensable_in(draft, broker, |partition| ends.contains(&partition.leader));
         if !stalled.is_empty() {
             draft.event(Event::BrokerLeavesIsrs { broker, partitions: stalled.len(), reason: FenceReason::CutOff });

@@ -31,6 +31,10 @@ use crate::Brokers;
 /// would cause another proposal, thousands of times a second.
 const PROPOSAL_PAUSE: Duration = Duration::from_millis(200);
 
+/// How long after its last fetch a follower outside the ISR can hold back the high watermark. Nothing else would end
+/// the wait for one that fails just before it joins, because only members are removed or reported as lagging.
+pub const JOINING_WAIT_MAX: Duration = Duration::from_secs(3);
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogEnds {
     pub log_end: Offset,
@@ -552,7 +556,9 @@ impl LeaderState {
             let end = follower.log_end.unwrap_or(Offset::NONE);
             let counts = || {
                 self.is_in_maximal_isr(follower.id)
-                    || (follower.is_caught_up(self.log_end, now, self.lag_max) && follower.may_join(brokers))
+                    || (follower.is_caught_up(self.log_end, now, self.lag_max)
+                        && follower.has_fetched_within(JOINING_WAIT_MAX, now)
+                        && follower.may_join(brokers))
             };
             if end < lowest_end && counts() {
                 lowest_end = end;

@@ -375,10 +375,10 @@ fn a_caught_up_follower_outside_holds_the_mark_until_it_is_gone() {
     scene.cluster.set(2, 20, false);
     let effects = scene.leader.on_brokers_changed(&scene.cluster, scene.now);
     assert_eq!(moved(&effects), Some(14));
-    // Or until it has not caught up for too long.
+    // Or until it has stopped fetching, long before it would count as lagging.
     scene.cluster.set(2, 20, true);
     assert_eq!(scene.append(16), None);
-    scene.now = at(200);
+    scene.now = at(104);
     let effects = scene.leader.on_tick(&scene.cluster, scene.now);
     assert_eq!(moved(&effects), Some(16));
 }

@@ -12,7 +12,7 @@ mod reader;
 pub use follower::{Divergence, EpochEnd, FetchStep, OutOfRange};
 pub use isr::{IsrCommitted, IsrMember, IsrProposal};
 pub use leader::{
-    Effects, FollowerFetch, FollowerFetchError, IsrOutcome, LeaderState, LogEnds, NotEnoughReplicas,
+    Effects, FollowerFetch, FollowerFetchError, IsrOutcome, JOINING_WAIT_MAX, LeaderState, LogEnds, NotEnoughReplicas,
     NotEnoughReplicasAfterAppend,
 };
 pub use reader::{EpochCheckError, Isolation, Reader, check_leader_epoch};

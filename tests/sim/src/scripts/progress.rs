@@ -10,7 +10,7 @@ use odradek_common::rng::Rng;
 use odradek_node::World;
 
 use super::membership::roles;
-use super::plain::insist;
+use super::plain::{elect, insist};
 use super::{Script, broker};
 use crate::client::{BatchOptions, Client, Membership, RecordToSend, RequestFailure, Transactional};
 use crate::cluster::Cluster;
@@ -110,7 +110,13 @@ fn firewalls(cluster: &mut Cluster<'_>) {
 fn cut_link(cluster: &mut Cluster<'_>) {
     under_probes(cluster, |cluster| {
         let leader = first_leader(cluster);
-        apply(cluster, Fault::PartBrokers, &leader, FAULT_TIME * 3);
+        let cut = faults::start(cluster, Fault::PartBrokers, Some(&leader)).expect("the broker runs");
+        cluster.run_for(FAULT_TIME * 2);
+        // The followers of a leader that returns now cannot even connect to it.
+        elect(cluster, TOPIC.name, false);
+        cluster.run_for(FAULT_TIME);
+        cut.end(cluster);
+        await_recovery(cluster);
 
         let leader = first_leader(cluster);
         cluster.skew(&leader, -2 * 3_600_000);

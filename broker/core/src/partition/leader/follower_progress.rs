@@ -76,6 +76,10 @@ impl FollowerProgress {
             || self.last_caught_up.is_some_and(|caught_up| now.saturating_since(caught_up) <= lag_max)
     }
 
+    pub fn has_fetched_within(&self, period: Duration, now: Instant) -> bool {
+        self.last_fetch.is_some_and(|at| now.saturating_since(at) <= period)
+    }
+
     /// Returns true if the controller would admit the follower to the ISR: its broker is active, it has fetched in this
     /// leader epoch, and its last fetch carried the current broker epoch or none.
     pub fn is_eligible(&self, brokers: &dyn Brokers) -> bool {

@@ -46,9 +46,11 @@ impl PollError {
         matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
     }
 
-    /// Returns true if the connection was refused, which means that nothing listens on the leader's port.
-    pub fn is_connection_refused(&self) -> bool {
-        matches!(self, Self::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
+    /// Returns true if a connection attempt with this error has not reached the leader.
+    pub fn is_unreachable(&self) -> bool {
+        use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+        let Self::Io(error) = self else { return false };
+        matches!(error.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable | TimedOut)
     }
 }
 

@@ -52,7 +52,7 @@ pub(super) async fn run(fetcher: Arc<Fetcher>, fetchers: Arc<Fetchers>) {
         timer,
         sync_timer: ReusableTimer::default(),
         contact: None,
-        is_refused: false,
+        is_unreachable: false,
         sent_topics: Vec::new(),
     };
     while !task.fetcher.source.as_ref().is_some_and(|source| source.is_retired()) {
@@ -86,9 +86,9 @@ pub(super) struct FetcherTask {
     /// Tracks whether the leader responds. It is tied to the broker epoch that the leader had when the connection was
     /// opened.
     contact: Option<PeerContact>,
-    /// True if the last connection attempt was refused. `contact` then keeps counting the silence, so that a new active
-    /// controller learns of the leader's death.
-    is_refused: bool,
+    /// True if the last connection attempt was refused or timed out. `contact` then keeps counting the silence, so that
+    /// the controller learns of the leader's death, or of a cut link.
+    is_unreachable: bool,
     pub(super) load: FetcherLoad,
     /// The timer that enforces `replica.socket.timeout.ms`.
     timer: ReusableTimer,
@@ -146,8 +146,7 @@ impl FetcherTask {
         }
 
         let polled = self.poll(next, now).await;
-        self.is_refused = polled.as_ref().is_err_and(PollError::is_connection_refused);
-        if !self.is_refused {
+        if !self.is_unreachable {
             self.contact.iter().for_each(PeerContact::on_response);
         }
 
@@ -206,37 +205,44 @@ impl FetcherTask {
         self.fetcher.followed.lock().on_disconnect();
     }
 
-    /// Opens a connection to the leader, unless one is open. A poll passes its start, from which on the controller is
-    /// notified if the leader does not respond.
+    /// Opens a connection to the leader, unless one is open. A poll passes its start. The controller is notified if the
+    /// leader accepts no connection, or does not respond to the poll.
     pub(super) async fn connect_to_leader(&mut self, poll_start: Option<Instant>) -> Result<(), PollError> {
-        if self.connection.is_none() {
-            self.renew_contact();
-        }
-        if !self.is_refused
-            && let (Some(contact), Some(now)) = (&self.contact, poll_start)
-        {
-            contact.on_fetch(self.context.config.replication.fetch_wait_max, now);
+        if self.connection.is_some() {
+            poll_start.into_iter().for_each(|start| self.await_leader(start));
+            return Ok(());
         }
 
-        if self.connection.is_none() {
-            self.connection = Some(connect(&self.fetcher.id, &self.context).await?);
-            // Without a poll, no response would end the silence that began with a refused connection.
-            if poll_start.is_none() {
-                self.is_refused = false;
-                self.contact.iter().for_each(PeerContact::on_response);
-            }
+        self.renew_contact();
+        let connected = connect(&self.fetcher.id, &self.context).await;
+        let is_unreachable = connected.as_ref().is_err_and(PollError::is_unreachable);
+        if std::mem::replace(&mut self.is_unreachable, is_unreachable) && connected.is_ok() {
+            self.renew_contact();
         }
+        if poll_start.is_none() && !is_unreachable {
+            self.contact.iter().for_each(PeerContact::on_response);
+        }
+        self.connection = Some(connected?);
         Ok(())
     }
 
-    /// Ties `contact` to the leader's current broker epoch, because the leader may have restarted. It is kept if the
-    /// same process has refused the last connection.
+    fn await_leader(&self, since: Instant) {
+        if let Some(contact) = &self.contact {
+            contact.on_fetch(self.context.config.replication.fetch_wait_max, since);
+        }
+    }
+
+    /// Starts to wait for the leader in its current broker epoch, because it may have restarted. The former wait goes
+    /// on if the same process was unreachable at the last attempt, unless it has become too old to be reported.
     fn renew_contact(&mut self) {
+        let now = self.context.world.instant();
         let image = self.context.partition_map.image();
         let leader = image.broker(self.fetcher.id.leader).map(|leader| (leader.id, leader.epoch));
-        self.is_refused &= self.contact.as_ref().zip(leader).is_some_and(|(contact, peer)| contact.is_with(peer));
-        if !self.is_refused {
+        let former = self.contact.as_ref().zip(leader);
+        self.is_unreachable &= former.is_some_and(|(contact, peer)| contact.is_with(peer) && !contact.is_expired(now));
+        if !self.is_unreachable {
             self.contact = leader.map(|peer| self.context.contacts.open(peer));
+            self.await_leader(now);
         }
     }
 
