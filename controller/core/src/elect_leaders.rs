@@ -8,7 +8,7 @@ use crate::effective::TopicSettings;
 use crate::elections::awaits_recovered_metadata;
 use crate::liveness::Liveness;
 use crate::partition_change::{Election, LeaderOutcome};
-use crate::room::ROOM_HOLD;
+use crate::room::{ROOM_HOLD, ReplicaRoom};
 use crate::settings::Settings;
 use crate::unclean_recovery::LogEnds;
 
@@ -102,7 +102,7 @@ fn elect(
 
     let topic_settings = TopicSettings::of(topic, &draft.image, settings);
     let preferred = registration.preferred_replica();
-    let is_full = election == ElectionType::Preferred && !draft.full.has_room(&draft.image, registration, preferred);
+    let is_full = election == ElectionType::Preferred && draft.full.room(&draft.image, registration, preferred) != ReplicaRoom::Enough;
     let at = TopicIdPartition { topic_id: topic.id, partition: partition.partition };
     let is_marked = election == ElectionType::Preferred && draft.marks.is_damaged(at, registration, preferred);
     let furthest = if change == Election::Unclean { log_ends.longest_electable(at, &draft.image) } else { None };
@@ -121,7 +121,7 @@ fn elect(
         Some(_) => Ok(()),
         None if is_full => {
             let message = format!(
-                "Broker {preferred}, the preferred leader of {partition}, is out of disk space, or has had free space \
+                "Broker {preferred}, the preferred leader of {partition}, is out of disk space or file descriptors, or has had them \
                  for less than {} s; free or add space there.",
                 ROOM_HOLD.as_secs()
             );

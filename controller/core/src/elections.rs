@@ -275,7 +275,7 @@ impl Draft {
     ) -> Option<LeaderOutcome> {
         let image = &self.image;
         let can_lead = |id: BrokerId| can_lead(image, partition, id);
-        let has_room = |id: BrokerId| self.full.has_room(image, partition, id);
+        let room = |id: BrokerId| self.full.room(image, partition, id);
         let is_whole = |id: BrokerId| !self.marks.is_damaged(at, partition, id) || active(Bug::MarkedLeaderStays);
         let holds_move = |remaining: &[BrokerId], removing: &[BrokerId]| {
             self.marks.must_keep_old_replicas(image, at, partition, remaining, removing)
@@ -291,7 +291,7 @@ impl Draft {
             settings.min_in_sync_of(partition, image),
             settings.elr_enabled,
         )
-        .has_room(&has_room)
+        .room(&room)
         .is_undamaged(&is_whole)
         .must_keep_old_replicas(&holds_move)
         .can_elect_last_known(&is_furthest)

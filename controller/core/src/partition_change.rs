@@ -19,6 +19,8 @@ use odradek_common::{BrokerId, TopicIdPartition, optional_assert};
 use odradek_metadata::balance::Goal;
 use odradek_metadata::{DirectoryId, LeaderRecoveryState, PartitionRegistration, Replicas, proto};
 
+use crate::room::ReplicaRoom;
+
 /// Which replicas an election may choose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Election {
@@ -60,7 +62,7 @@ pub struct PartitionChange<'a> {
     partition: &'a PartitionRegistration,
     at: TopicIdPartition,
     can_lead: &'a dyn Fn(BrokerId) -> bool,
-    has_room: &'a dyn Fn(BrokerId) -> bool,
+    room: &'a dyn Fn(BrokerId) -> ReplicaRoom,
     is_undamaged: &'a dyn Fn(BrokerId) -> bool,
     must_keep_old_replicas: &'a dyn Fn(&[BrokerId], &[BrokerId]) -> bool,
     can_elect_last_known: &'a dyn Fn(BrokerId) -> bool,
@@ -99,7 +101,7 @@ impl<'a> PartitionChange<'a> {
             partition,
             at,
             can_lead,
-            has_room: &|_| true,
+            room: &|_| ReplicaRoom::Enough,
             is_undamaged: &|_| true,
             must_keep_old_replicas: &|_, _| false,
             can_elect_last_known: &|_| true,
@@ -125,8 +127,8 @@ impl<'a> PartitionChange<'a> {
 
     /// Sets the check for whether a broker has disk space for this partition. In-sync replicas with space are elected
     /// before those without.
-    pub fn has_room(mut self, has_room: &'a dyn Fn(BrokerId) -> bool) -> Self {
-        self.has_room = has_room;
+    pub fn room(mut self, room: &'a dyn Fn(BrokerId) -> ReplicaRoom) -> Self {
+        self.room = room;
         self
     }
 
@@ -359,12 +361,12 @@ impl<'a> PartitionChange<'a> {
 
         // A leader with a full disk blocks all producers, whereas a corrupt one blocks only some consumers, so disk
         // space matters more. Among equals, the current leader stays, except in a preferred election.
-        let flaws = |id: &BrokerId| (!(self.has_room)(*id), !(self.is_undamaged)(*id));
-        let is_wanted = |id: &&BrokerId| self.election == Election::Preferred && flaws(id) == (false, false);
+        let flaws = |id: &BrokerId| ((self.room)(*id), !(self.is_undamaged)(*id));
+        let is_wanted = |id: &&BrokerId| self.election == Election::Preferred && flaws(id) == (ReplicaRoom::Enough, false);
         let preferred = self.replicas.first().filter(is_wanted).copied();
         let candidates = preferred.into_iter().chain([self.partition.leader]).chain(self.replicas.iter().copied());
         let able = candidates.filter(|id| self.is_clean_candidate(*id) && (self.can_lead)(*id));
-        if let Some(leader) = able.clone().find(|id| flaws(id) == (false, false)).or_else(|| able.min_by_key(flaws)) {
+        if let Some(leader) = able.clone().find(|id| flaws(id) == (ReplicaRoom::Enough, false)).or_else(|| able.min_by_key(flaws)) {
             return (leader, LeaderOutcome::Clean(leader));
         }
 

@@ -23,6 +23,15 @@ use crate::elections::{ELECTIONS_PER_BALANCE_MAX, IsrDeparture, can_lead};
 /// and leadership would otherwise move back and forth.
 pub const ROOM_HOLD: Duration = Duration::from_secs(60);
 
+/// Whether a replica can accept records, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ReplicaRoom {
+    Enough,
+    /// It has had room for less than [`ROOM_HOLD`], and leads only instead of a replica that has none.
+    Recent,
+    None,
+}
+
 /// One broker's full log directories. A directory that has free space again is kept for a while, with the time when
 /// that began.
 #[derive(Clone, Debug, Default)]
@@ -41,30 +50,30 @@ impl BrokerFullDirectories {
         self.0.len() > known
     }
 
-    fn at(&self, now: Instant) -> impl Iterator<Item = DirectoryId> + '_ {
-        let has_room =
-            move |since: &Option<Instant>| since.is_some_and(|since| now.saturating_since(since) >= ROOM_HOLD);
-        self.0.iter().filter(move |(_, since)| !has_room(since)).map(|(directory, _)| *directory)
+    fn at(&self, now: Instant) -> impl Iterator<Item = (DirectoryId, ReplicaRoom)> + '_ {
+        self.0.iter().filter_map(move |(directory, room_since)| match room_since {
+            None => Some((*directory, ReplicaRoom::None)),
+            Some(since) => (now.saturating_since(*since) < ROOM_HOLD).then_some((*directory, ReplicaRoom::Recent)),
+        })
     }
 }
 
 /// The full directories of all brokers. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FullDirectories(Arc<BTreeSet<(BrokerId, DirectoryId)>>);
+pub(crate) struct FullDirectories(Arc<BTreeMap<(BrokerId, DirectoryId), ReplicaRoom>>);
 
 impl FullDirectories {
-    /// Returns true if the broker has disk space for this partition's records. If the replica has no directory yet, any
-    /// directory with space suffices.
-    pub fn has_room(&self, image: &Image, partition: &PartitionRegistration, id: BrokerId) -> bool {
+    /// Returns the broker's room for this partition's records. If the replica has no directory yet, the best one counts.
+    pub fn room(&self, image: &Image, partition: &PartitionRegistration, id: BrokerId) -> ReplicaRoom {
         if self.0.is_empty() || active(Bug::FullLeaderStays) {
-            return true;
+            return ReplicaRoom::Enough;
         }
-        let is_full = |directory: DirectoryId| self.0.contains(&(id, directory));
+        let room_in = |directory: &DirectoryId| self.0.get(&(id, *directory)).copied().unwrap_or(ReplicaRoom::Enough);
         match partition.directory(id) {
-            Some(directory) if directory != directory::UNASSIGNED => !is_full(directory),
+            Some(directory) if directory != directory::UNASSIGNED => room_in(&directory),
             _ => {
                 let directories = image.broker(id).map_or(&[][..], |broker| &broker.log_dirs);
-                directories.is_empty() || !directories.iter().all(|directory| is_full(*directory))
+                directories.iter().map(room_in).min().unwrap_or(ReplicaRoom::Enough)
             }
         }
     }
@@ -75,8 +84,8 @@ impl Decider {
     /// or the set of full directories has changed.
     pub(crate) fn move_leaders_to_room(&mut self, draft: &mut Draft, now: Instant) {
         let brokers = self.liveness.brokers.iter();
-        let full = brokers.flat_map(|(id, liveness)| liveness.full.at(now).map(|directory| (*id, directory)));
-        let full: BTreeSet<_> = full.collect();
+        let full = brokers.flat_map(|(id, liveness)| liveness.full.at(now).map(|(directory, room)| ((*id, directory), room)));
+        let full: BTreeMap<_, _> = full.collect();
         if *self.full.0 != full {
             self.full = FullDirectories(Arc::new(full));
             self.room_checked_at = None;
@@ -91,14 +100,14 @@ impl Decider {
         }
 
         let image = &draft.image;
-        let has_room = |partition: &PartitionRegistration, id| self.full.has_room(image, partition, id);
+        let room = |partition: &PartitionRegistration, id| self.full.room(image, partition, id);
         let stuck_at = |leader: BrokerId| {
             draft.select_partitions_on(leader, |partition| {
-                let can_take_over = |id: &BrokerId| has_room(partition, *id) && can_lead(image, partition, *id);
-                partition.leader == leader && !has_room(partition, leader) && partition.isr.iter().any(can_take_over)
+                let can_take_over = |id: &BrokerId| room(partition, *id) < room(partition, leader) && can_lead(image, partition, *id);
+                partition.leader == leader && partition.isr.iter().any(can_take_over)
             })
         };
-        let full_brokers: BTreeSet<BrokerId> = self.full.0.iter().map(|(id, _)| *id).collect();
+        let full_brokers: BTreeSet<BrokerId> = self.full.0.keys().map(|(id, _)| *id).collect();
         let mut stuck: Vec<_> = full_brokers.into_iter().flat_map(stuck_at).collect();
         stuck.sort();
 

@@ -46,14 +46,15 @@ fn a_leader_without_room_gives_way_to_a_member_of_the_isr_that_has_some() {
     pass(&mut cluster, &brokers, &[1, 2, 3], SECOND * 10);
     assert_eq!(cluster.partition("t").leader_epoch, epoch);
 
-    // One that has room again counts after a while.
-    pass(&mut cluster, &brokers, &[2, 3], ROOM_HOLD / 2);
-    assert_eq!(cluster.state("t"), "leader 3 isr [1,2,3]");
-    pass(&mut cluster, &brokers, &[1, 2, 3], SECOND);
-    pass(&mut cluster, &brokers, &[2, 3], ROOM_HOLD);
-    assert_eq!(cluster.state("t"), "leader 3 isr [1,2,3]", "it was full in between");
-    pass(&mut cluster, &brokers, &[2, 3], SECOND * 2);
+    // One that had no room a moment ago is better than one that has none, and worse than one that has had it for long.
+    pass(&mut cluster, &brokers, &[2, 3], SECOND);
     assert_eq!(cluster.state("t"), "leader 1 isr [1,2,3]");
+    pass(&mut cluster, &brokers, &[3], ROOM_HOLD / 2);
+    pass(&mut cluster, &brokers, &[1], SECOND);
+    assert_eq!(cluster.state("t"), "leader 2 isr [1,2,3]");
+    let epoch = cluster.partition("t").leader_epoch;
+    pass(&mut cluster, &brokers, &[], ROOM_HOLD * 2);
+    assert_eq!(cluster.partition("t").leader_epoch, epoch);
 }
 
 #[test]
