@@ -26,6 +26,10 @@ use crate::topics::too_large;
 /// The valid intervals between two pushes of a client's metrics, in milliseconds.
 const PUSH_INTERVALS_MS: std::ops::RangeInclusive<i64> = 100..=3_600_000;
 
+/// The size of the values that one request may edit and validate, whether or not it changes them. The controller decides
+/// nothing else meanwhile, and one that takes too long is replaced by another, which would get the same request.
+const READ_BYTES_MAX: usize = 4 << 20;
+
 /// The change of one config.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigOperation {
@@ -72,8 +76,9 @@ impl Decider {
         validate_only: bool,
     ) -> Decision<Vec<ConfigOutcome>> {
         let mut draft = self.draft(context);
+        let mut read = 0;
         let outcomes = changes.iter().map(|change| {
-            let result = self.alter_incrementally(&mut draft, change);
+            let result = self.alter_incrementally(&mut draft, change, &mut read);
             ConfigOutcome { resource: change.resource.clone(), result }
         });
         let outcomes = outcomes.collect();
@@ -126,8 +131,10 @@ impl Decider {
         validate_only: bool,
     ) -> Decision<Vec<ConfigOutcome>> {
         let mut draft = self.draft(context);
+        let mut read = 0;
         let outcomes = resources.iter().map(|replacement| {
-            let result = self.replace(&mut draft, &replacement.resource, &replacement.configs);
+            let values = replacement.configs.iter().filter_map(|(_, value)| value.as_deref());
+            let result = count_values(&mut read, values).and_then(|()| self.replace(&mut draft, &replacement.resource, &replacement.configs));
             ConfigOutcome { resource: replacement.resource.clone(), result }
         });
         let outcomes = outcomes.collect();
@@ -150,11 +157,7 @@ impl Decider {
         self.decide(draft, outcomes)
     }
 
-    fn alter_incrementally(&self, draft: &mut Draft, change: &ConfigChange) -> Result<(), ApiError> {
-        // Long lists take time to edit and validate, during which the controller decides nothing else.
-        if !draft.has_room_for(0) {
-            return Err(too_large());
-        }
+    fn alter_incrementally(&self, draft: &mut Draft, change: &ConfigChange, read: &mut usize) -> Result<(), ApiError> {
         let resource = &change.resource;
         let mut names = BTreeSet::new();
         if let Some((twice, _)) = change.operations.iter().find(|(name, _)| !names.insert(name.as_str())) {
@@ -162,6 +165,18 @@ impl Decider {
             return Err(ApiError::new(ErrorCode::InvalidRequest, message));
         }
         let current = draft.image.resource_configs(resource).cloned().unwrap_or_default();
+        let mut kept = BTreeMap::from_iter(current.iter().map(|(name, value)| (&**name, &**value)));
+        let mut given = Vec::new();
+        for (name, operation) in &change.operations {
+            if matches!(operation, ConfigOperation::Set(_) | ConfigOperation::Delete) {
+                kept.remove(name.as_str());
+            }
+            if let ConfigOperation::Set(value) | ConfigOperation::Append(value) | ConfigOperation::Subtract(value) = operation {
+                given.push(value.as_str());
+            }
+        }
+        count_values(read, kept.into_values().chain(given))?;
+
         let mut wanted = BTreeMap::new();
         for (name, operation) in &change.operations {
             let current = current.get(name.as_str()).map(|value| &**value);
@@ -365,6 +380,15 @@ fn check_min_insync_of_brokers(
     if has_elr && !resource.name.is_empty() && wanted.contains_key(MIN_INSYNC_REPLICAS) {
         return Err(invalid_config("Broker-level min.insync.replicas cannot be altered while ELR is enabled."));
     }
+    Ok(())
+}
+
+/// Adds a resource's values to the bytes that its request has `read`, unless those have reached the limit.
+fn count_values<'a>(read: &mut usize, values: impl Iterator<Item = &'a str>) -> Result<(), ApiError> {
+    if *read >= READ_BYTES_MAX {
+        return Err(too_large());
+    }
+    *read += values.map(str::len).sum::<usize>();
     Ok(())
 }
 

@@ -273,11 +273,11 @@ fn the_generation_of_the_registry_only_rises() {
 }
 
 #[test]
-fn a_request_stops_before_its_raft_entry_is_too_large_to_send() {
+fn a_request_with_long_lists_stops_early_even_if_it_changes_nothing() {
     let (mut cluster, _) = Cluster::with_brokers(1);
     let replicas = ["1000000000:1000000000"; 1_400].join(",");
     let mut changes = Vec::new();
-    for number in 0..600 {
+    for number in 0..200 {
         let name = format!("t{number}");
         cluster.create_on(&name, &[1]);
         let operations = vec![("leader.replication.throttled.replicas".to_owned(), set(&replicas))];
@@ -286,14 +286,20 @@ fn a_request_stops_before_its_raft_entry_is_too_large_to_send() {
 
     // What no longer fits is not even validated.
     let mut with_invalid = changes.clone();
-    with_invalid[599].operations[0].1 = set("no list");
+    with_invalid[199].operations[0].1 = set("no list");
     let outcomes = cluster.run(|decider, context| decider.incremental_alter_configs(context, &with_invalid, false));
     let changed = outcomes.iter().take_while(|outcome| outcome.result.is_ok()).count();
-    assert_eq!((changed * replicas.len()).div_ceil(1 << 20), 16, "{changed} topics");
+    assert_eq!((changed * replicas.len()).div_ceil(1 << 20), 5, "{changed} topics");
     assert_eq!(cluster.records.len(), changed);
     for outcome in &outcomes[changed..] {
         assert_eq!(outcome.result.as_ref().map_err(|error| error.code), Err(ErrorCode::PolicyViolation));
     }
     let rest = cluster.run(|decider, context| decider.incremental_alter_configs(context, &changes[changed..], false));
     assert!(rest.iter().all(|outcome| outcome.result.is_ok()));
+
+    for (operation, expected) in [(ConfigOperation::Subtract("1:1".to_owned()), changed), (ConfigOperation::Delete, 200)] {
+        changes.iter_mut().for_each(|change| change.operations[0].1 = operation.clone());
+        let outcomes = cluster.run(|decider, context| decider.incremental_alter_configs(context, &changes, true));
+        assert_eq!(outcomes.iter().filter(|outcome| outcome.result.is_ok()).count(), expected);
+    }
 }
