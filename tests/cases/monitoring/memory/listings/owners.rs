@@ -18,8 +18,8 @@ use odradek_wire::{
 /// The code that matches everything in a filter of ACLs.
 const ANY: i8 = 1;
 
-/// Each of them has the name of its topic.
-pub(super) fn fill(connection: &mut Connection, names: &[Str]) -> anyhow::Result<()> {
+/// Creates an ACL and a quota for each name.
+pub(super) fn fill_rights(connection: &mut Connection, names: &[Str]) -> anyhow::Result<()> {
     for names in names.chunks(500) {
         let request = CreateAclsRequest { creations: names.iter().map(right_to_read).collect(), ..Default::default() };
         let created = call(connection, 3, &request)?.results;
@@ -29,7 +29,11 @@ pub(super) fn fill(connection: &mut Connection, names: &[Str]) -> anyhow::Result
         let altered = call(connection, 1, &request)?.entries;
         ensure!(altered.iter().all(|one| one.error_code == 0), "{altered:?}");
     }
+    Ok(())
+}
 
+/// Creates a group and a transactional ID with each name.
+pub(super) fn fill(connection: &mut Connection, names: &[Str]) -> anyhow::Result<()> {
     call(connection, 3, &FindCoordinatorRequest { key: "all".into(), key_type: 1, ..Default::default() })?;
     for name in names {
         let partitions = vec![OffsetCommitRequestPartition::default()];
