@@ -134,7 +134,8 @@ impl Decider {
         let mut read = 0;
         let outcomes = resources.iter().map(|replacement| {
             let values = replacement.configs.iter().filter_map(|(_, value)| value.as_deref());
-            let result = count_values(&mut read, values).and_then(|()| self.replace(&mut draft, &replacement.resource, &replacement.configs));
+            let result = count_values(&mut read, values)
+                .and_then(|()| self.replace(&mut draft, &replacement.resource, &replacement.configs));
             ConfigOutcome { resource: replacement.resource.clone(), result }
         });
         let outcomes = outcomes.collect();
@@ -171,7 +172,9 @@ impl Decider {
             if matches!(operation, ConfigOperation::Set(_) | ConfigOperation::Delete) {
                 kept.remove(name.as_str());
             }
-            if let ConfigOperation::Set(value) | ConfigOperation::Append(value) | ConfigOperation::Subtract(value) = operation {
+            if let ConfigOperation::Set(value) | ConfigOperation::Append(value) | ConfigOperation::Subtract(value) =
+                operation
+            {
                 given.push(value.as_str());
             }
         }

@@ -102,7 +102,8 @@ fn elect(
 
     let topic_settings = TopicSettings::of(topic, &draft.image, settings);
     let preferred = registration.preferred_replica();
-    let is_full = election == ElectionType::Preferred && draft.full.room(&draft.image, registration, preferred) != ReplicaRoom::Enough;
+    let is_full = election == ElectionType::Preferred
+        && draft.full.room(&draft.image, registration, preferred) != ReplicaRoom::Enough;
     let at = TopicIdPartition { topic_id: topic.id, partition: partition.partition };
     let is_marked = election == ElectionType::Preferred && draft.marks.is_damaged(at, registration, preferred);
     let furthest = if change == Election::Unclean { log_ends.longest_electable(at, &draft.image) } else { None };

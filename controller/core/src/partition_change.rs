@@ -362,11 +362,14 @@ impl<'a> PartitionChange<'a> {
         // A leader with a full disk blocks all producers, whereas a corrupt one blocks only some consumers, so disk
         // space matters more. Among equals, the current leader stays, except in a preferred election.
         let flaws = |id: &BrokerId| ((self.room)(*id), !(self.is_undamaged)(*id));
-        let is_wanted = |id: &&BrokerId| self.election == Election::Preferred && flaws(id) == (ReplicaRoom::Enough, false);
+        let is_wanted =
+            |id: &&BrokerId| self.election == Election::Preferred && flaws(id) == (ReplicaRoom::Enough, false);
         let preferred = self.replicas.first().filter(is_wanted).copied();
         let candidates = preferred.into_iter().chain([self.partition.leader]).chain(self.replicas.iter().copied());
         let able = candidates.filter(|id| self.is_clean_candidate(*id) && (self.can_lead)(*id));
-        if let Some(leader) = able.clone().find(|id| flaws(id) == (ReplicaRoom::Enough, false)).or_else(|| able.min_by_key(flaws)) {
+        if let Some(leader) =
+            able.clone().find(|id| flaws(id) == (ReplicaRoom::Enough, false)).or_else(|| able.min_by_key(flaws))
+        {
             return (leader, LeaderOutcome::Clean(leader));
         }
 

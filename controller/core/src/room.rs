@@ -84,7 +84,8 @@ impl Decider {
     /// or the set of full directories has changed.
     pub(crate) fn move_leaders_to_room(&mut self, draft: &mut Draft, now: Instant) {
         let brokers = self.liveness.brokers.iter();
-        let full = brokers.flat_map(|(id, liveness)| liveness.full.at(now).map(|(directory, room)| ((*id, directory), room)));
+        let full =
+            brokers.flat_map(|(id, liveness)| liveness.full.at(now).map(|(directory, room)| ((*id, directory), room)));
         let full: BTreeMap<_, _> = full.collect();
         if *self.full.0 != full {
             self.full = FullDirectories(Arc::new(full));
@@ -103,7 +104,8 @@ impl Decider {
         let room = |partition: &PartitionRegistration, id| self.full.room(image, partition, id);
         let stuck_at = |leader: BrokerId| {
             draft.select_partitions_on(leader, |partition| {
-                let can_take_over = |id: &BrokerId| room(partition, *id) < room(partition, leader) && can_lead(image, partition, *id);
+                let can_take_over =
+                    |id: &BrokerId| room(partition, *id) < room(partition, leader) && can_lead(image, partition, *id);
                 partition.leader == leader && partition.isr.iter().any(can_take_over)
             })
         };

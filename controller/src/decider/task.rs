@@ -13,6 +13,8 @@ use odradek_controller_core::balance::BalanceMemory;
 use odradek_controller_core::handover::proposal_timing;
 use odradek_controller_core::{Context, Decider, TICK_INTERVAL};
 use odradek_metadata::{Image, batch};
+use odradek_node::problems::ProblemKind;
+use odradek_node::report_problem;
 use odradek_node::{Shutdown, World};
 use openraft::async_runtime::WatchReceiver;
 use openraft::impls::ProgressResponder;
@@ -318,6 +320,16 @@ impl DeciderTask {
         let corrected = leadership.decider.corrected(own);
         if corrected != own {
             self.world.report_wrong_clock(corrected.wall);
+        } else if let Some(dispute) = leadership.decider.clock_dispute(own) {
+            report_problem!(
+                self.world,
+                WARN,
+                ProblemKind::ClockDiffers,
+                recurring = "",
+                grace_ms = 3_000,
+                remedy = "synchronise the clocks of all nodes",
+                "{dispute}"
+            );
         }
         leadership.decider.excuse_waiting_brokers(leadership.applied, start);
         let called_at = Instant(self.node.called_at.load(Ordering::Relaxed));

@@ -54,3 +54,16 @@ fn a_controller_uses_the_time_of_the_brokers_while_they_tell_it() {
     cluster.tick();
     assert_eq!(time(&cluster, -HOUR), -HOUR);
 }
+
+#[test]
+fn clocks_that_no_majority_decides_between_are_named() {
+    let named =
+        "the clock of broker 1 is 3600 s ahead of that of broker 2, and no majority of the brokers says which is right";
+    for (registered, clocks, expected) in [(2, &[HOUR, 0][..], Some(named)), (3, &[HOUR, 0, 0], None), (2, &[0], None)]
+    {
+        let (mut cluster, brokers) = Cluster::with_brokers(registered);
+        tick_with_clocks(&mut cluster, 0, &brokers, clocks);
+        let dispute = cluster.decider.clock_dispute(Now { instant: cluster.now, wall: Timestamp(0) });
+        assert_eq!(dispute.map(|dispute| dispute.to_string()).as_deref(), expected);
+    }
+}

@@ -297,7 +297,9 @@ fn a_request_with_long_lists_stops_early_even_if_it_changes_nothing() {
     let rest = cluster.run(|decider, context| decider.incremental_alter_configs(context, &changes[changed..], false));
     assert!(rest.iter().all(|outcome| outcome.result.is_ok()));
 
-    for (operation, expected) in [(ConfigOperation::Subtract("1:1".to_owned()), changed), (ConfigOperation::Delete, 200)] {
+    for (operation, expected) in
+        [(ConfigOperation::Subtract("1:1".to_owned()), changed), (ConfigOperation::Delete, 200)]
+    {
         changes.iter_mut().for_each(|change| change.operations[0].1 = operation.clone());
         let outcomes = cluster.run(|decider, context| decider.incremental_alter_configs(context, &changes, true));
         assert_eq!(outcomes.iter().filter(|outcome| outcome.result.is_ok()).count(), expected);

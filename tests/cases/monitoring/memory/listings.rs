@@ -62,7 +62,7 @@ fn list_all(count: usize) {
         let connection = &mut connect(&node.address)?;
         let listed = fill(connection, &names)
             .and_then(|()| owners::fill_rights(connection, &names))
-.and_then(|()| fill_owners(&node.address, &names))
+            .and_then(|()| fill_owners(&node.address, &names))
             .and_then(|()| list_at_once(&node.address, &names));
         let log = fs::read_to_string(broker.log())?;
         ensure!(broker.exited().is_none(), "the broker has ended: {listed:?}\n{log}");
