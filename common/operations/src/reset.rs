@@ -9,13 +9,13 @@ use futures::{StreamExt, stream};
 use odradek_client::access::rights::{AccessRight, ResourcePattern};
 use odradek_client::admin::error_of;
 use odradek_client::error::ClientError;
-use odradek_client::relay::{Relay, groups, records, status::status};
+use odradek_client::relay::{Relay, records, status::status};
 use odradek_client::text::time::EPOCH_SECONDS;
 use odradek_common::TopicId;
 use odradek_common::security::{Operation, Resource};
 use odradek_proto::admin::{
-    DescribeGroupResponse, GroupOffset, ListOffsetsRequest, ListReversibleChangesRequest, OffsetPosition, OffsetReset,
-    ResetKind, ResetOffset, ResetOffsetsRequest, ResetOffsetsResponse, ReversibleChange, TopicPartitions,
+    DescribeGroupRequest, GroupOffset, ListOffsetsRequest, ListReversibleChangesRequest, OffsetPosition, OffsetReset,
+    ResetKind, ResetOffset, ResetOffsetsRequest, ResetOffsetsResponse, TopicPartitions,
 };
 use odradek_wire::own::ALL_READ;
 use serde::Serialize;
@@ -23,7 +23,7 @@ use serde::Serialize;
 use crate::Client;
 use crate::cluster::groups::oldest_unread;
 use crate::cluster::record_loss::PREVIEW_TIMEOUT;
-use crate::cluster::{BrokerClient, ClusterAdmin};
+use crate::cluster::{BrokerClient, ClusterAdmin, ClusterCall};
 use crate::insight::lag::RECENT_MS;
 
 /// The most partitions per direction (skip or rewind) whose record timestamps are read, largest moves first. Each
@@ -174,58 +174,30 @@ impl ResetPreview {
 /// `assign()` commits like that. The coordinator cannot refuse a reset while one runs, and its next commit undoes it.
 /// Apache Kafka does not report the time of a commit.
 pub async fn commit_without_member(client: &Client, group: &str) -> Option<i64> {
-    commits_without_member(client, vec![group.to_owned()]).await.remove(group)
-}
-
-/// Like [`commit_without_member`], for many groups with a few requests.
-pub async fn commits_without_member(client: &Client, names: Vec<String>) -> BTreeMap<String, i64> {
     let client = client.within(PREVIEW_TIMEOUT);
-    let Ok(mut brokers) = client.brokers().await else { return BTreeMap::new() };
-    let described = brokers.relayed(async |relay| with_histories(relay, names).await).await.unwrap_or_default();
-    let mut recent = Vec::new();
-    for group in described {
-        if let Some(history) = &group.history
-            && let Some(at_ms) = history.committed_ms
-            && group.members.is_empty()
-            && history.emptied_ms < Some(at_ms)
-            && client.world.timestamp().0 - at_ms <= RECENT_MS
-        {
-            recent.push((group, at_ms));
-        }
+    let request = DescribeGroupRequest { group: Some(group.to_owned()), history: true, ..Default::default() };
+    let described = request.through_brokers(&mut client.brokers().await.ok()?).await.ok()?;
+    let history = described.history.as_ref()?;
+    let at_ms = history.committed_ms?;
+    if !described.members.is_empty()
+        || history.emptied_ms >= Some(at_ms)
+        || client.world.timestamp().0 - at_ms > RECENT_MS
+    {
+        return None;
     }
-    let Some(oldest_ms) = recent.iter().map(|(_, at_ms)| *at_ms).min() else { return BTreeMap::new() };
 
-    let mut changes = Vec::<ReversibleChange>::new();
-    if let Ok(mut admin) = client.controllers("group reset-offsets").await {
-        let mut has_more = true;
-        while has_more {
-            let since_ms = oldest_ms - RESET_DELAY_MS_MAX;
-            let after_offset = changes.last().map_or(0, |change| change.offset);
-            let request = ListReversibleChangesRequest { since_ms, after_offset, ..Default::default() };
-            let page = admin.call("changes", request).await.unwrap_or_default();
-            has_more = page.more;
-            changes.extend(page.changes);
-        }
-    }
-    recent.retain(|(group, at_ms)| !is_commit_of_reset(group, *at_ms, &changes));
-    recent.into_iter().map(|(group, at_ms)| (group.group, at_ms)).collect()
-}
-
-async fn with_histories(relay: &Relay, names: Vec<String>) -> Vec<DescribeGroupResponse> {
-    let mut described = groups::describe_groups(relay, names).await.groups;
-    groups::survey::add_histories(relay, described.iter_mut().collect()).await;
-    described
-}
-
-/// Returns true if the group's commit at `at_ms` is explained by its last reset among `changes`.
-fn is_commit_of_reset(described: &DescribeGroupResponse, at_ms: i64, changes: &[ReversibleChange]) -> bool {
-    let recent = changes.iter().rev().filter(|change| change.timestamp_ms >= at_ms - RESET_DELAY_MS_MAX);
-    let last = recent
-        .filter_map(|change| Some((change.timestamp_ms, change.reset.as_ref()?)))
-        .find(|(_, reset)| reset.group == described.group);
+    let request = ListReversibleChangesRequest { since_ms: at_ms - RESET_DELAY_MS_MAX, ..Default::default() };
+    let changes = match client.controllers("group reset-offsets").await {
+        Ok(mut admin) => admin.call("changes", request).await.unwrap_or_default().changes,
+        Err(_) => Vec::new(),
+    };
+    let last = changes
+        .into_iter()
+        .rev()
+        .find_map(|change| Some((change.timestamp_ms, change.reset.filter(|reset| reset.group == group)?)));
     let committed = described.offsets.iter().filter_map(|one| Some(((&one.topic, one.partition), one.committed?)));
     let committed = BTreeMap::from_iter(committed);
-    last.is_some_and(|(reset_ms, reset)| {
+    let is_as_reset = last.is_some_and(|(reset_ms, reset)| {
         let is_whole = reset.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() >= committed.len();
         (is_whole || at_ms - reset_ms <= PARTIAL_RESET_DELAY_MS_MAX)
             && reset.topics.iter().all(|topic| {
@@ -234,7 +206,8 @@ fn is_commit_of_reset(described: &DescribeGroupResponse, at_ms: i64, changes: &[
                     committed.get(&(&topic.topic, one.partition)).is_none_or(|now| Some(*now) == one.new_offset)
                 })
             })
-    })
+    });
+    (!is_as_reset).then_some(at_ms)
 }
 
 /// Resets a group's offsets. With `is_share`, a group that does not exist is created as a share group.

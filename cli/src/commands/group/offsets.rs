@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
-use futures::future::join_all;
 use odradek_client::error::{ClientError, MissingName};
 use odradek_client::text::input::read_text_or_stdin;
 use odradek_common::TopicPartition;
@@ -13,7 +11,7 @@ use odradek_operations::backlog::{Backlog, UnfinishedCounts};
 use odradek_operations::cluster::ClusterAdmin;
 use odradek_operations::cluster::groups::OffsetLoss;
 use odradek_operations::insight::span;
-use odradek_operations::reset::{SHARE_RESET_NOTE, commits_without_member, reset_offsets};
+use odradek_operations::reset::{SHARE_RESET_NOTE, commit_without_member, reset_offsets};
 use odradek_proto::admin::{
     DeleteOffsetsRequest, GroupOffset, OffsetReset, ResetKind, ResetOffset, ResetOffsetsResponse, TopicPartitions,
 };
@@ -21,17 +19,10 @@ use odradek_terminal::output::{self, OutputFormat, Page, Table, id};
 use serde::Serialize;
 
 use super::super::{Context, question};
-use super::{SelectedGroups, csv, number};
+use super::{csv, number};
 use crate::args::{GroupSelection, LossFlags, PartitionSelection, ResetOffsetsArgs, ResetTarget};
 
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// The most groups that are reset at a time.
-const GROUPS_AT_ONCE: usize = 50;
-/// A chunk of groups that is reset within this time has not overloaded the cluster.
-const QUICK_CHUNK_TIME: Duration = Duration::from_millis(500);
-/// A reset through the brokers asks each leader for up to three offsets at once, and also needs the metadata, the
-/// coordinator and a controller.
-const CONNECTIONS_PER_BROKER: usize = 3;
 
 // ---------------------------------------------------------------- reset
 
@@ -87,81 +78,15 @@ pub async fn reset(context: &Context, mut command: ResetOffsetsArgs) -> Result<(
     let names = odradek_operations::cluster::selection::group_names(&mut context.admin()?, &groups.groups).await?;
     // Unless exactly one group was named, CSV files need a group column.
     let is_single = names.len() == 1 && names == groups.groups;
-    let task = ResetTask { is_single, plan: plan(context, &command)?, command };
-    let is_all = groups.all_groups;
-    let SelectedGroups { names, mut failures } =
-        SelectedGroups::read(&mut context.admin()?, GroupSelection { groups: names, ..groups }).await?;
-
-    let mut selected = Vec::new();
-    for group in names {
-        match task.resets_of(&group, is_all) {
-            Ok(resets) if resets.is_empty() => {}
-            Ok(resets) => selected.push((group, resets)),
-            Err(error) => failures.push(error),
-        }
-    }
-    if !task.command.export || task.command.execute {
-        warn_of_running_jobs(context, selected.iter().map(|(group, _)| group.clone()).collect()).await;
-    }
-
-    // Kafka's commit and the controllers' record for an undo are both for one group, so the calls overlap instead.
-    let at_once = if selected.len() > 1 { groups_at_once(context).await? } else { 1 };
-    let mut admins: Vec<ClusterAdmin> =
-        selected.iter().take(at_once).map(|_| context.admin()).collect::<Result<_, _>>()?;
-    let mut pace = ResetPace { groups: 1, groups_max: at_once, first_time: None };
-    let mut rest = selected.as_slice();
-    let mut follows = false;
-    // A chunk is finished before it is printed, so that a slow reader of the output lets no call time out.
-    while !rest.is_empty() {
-        let (chunk, later) = rest.split_at(pace.groups.min(rest.len()));
-        rest = later;
-        let began = Instant::now();
-        let calls = chunk.iter().zip(&mut admins).map(|((group, resets), admin)| {
-            reset_offsets(admin, group, task.command.share, resets.clone(), !task.command.execute)
-        });
-        let outcomes = join_all(calls).await;
-        pace.on_chunk(began.elapsed());
-
-        for ((group, _), outcome) in chunk.iter().zip(outcomes) {
-            let reported = async { report(context, &task, group, outcome?, follows).await };
-            match reported.await {
-                Err(error) if error.is_broken_pipe() => return Err(error),
-                reported => failures.extend(reported.err()),
-            }
-            follows = true;
-        }
-    }
-    output::fail_with_all(failures)
-}
-
-/// Raises the number of simultaneous resets only while they wait for the network. Once they wait for each other, more
-/// of them would delay the controller's heartbeats, and time out.
-struct ResetPace {
-    groups: usize,
-    groups_max: usize,
-    /// How long the first group took, on its own.
-    first_time: Option<Duration>,
-}
-
-impl ResetPace {
-    fn on_chunk(&mut self, time: Duration) {
-        let is_quick = time <= QUICK_CHUNK_TIME.max(2 * *self.first_time.get_or_insert(time));
-        self.groups = if is_quick { self.groups * 4 } else { self.groups / 2 }.clamp(1, self.groups_max);
-    }
-}
-
-/// Returns how many resets may run at a time without using up the file descriptors.
-async fn groups_at_once(context: &Context) -> Result<usize, ClientError> {
-    if matches!(context.admin()?, ClusterAdmin::Controllers(_)) {
-        return Ok(GROUPS_AT_ONCE);
-    }
-    let connections = CONNECTIONS_PER_BROKER * (context.each_broker().await?.addresses.len() + 1);
-    let descriptors = context.world.net.descriptors_max().unwrap_or(usize::MAX);
-    Ok((descriptors / 2 / connections).clamp(1, GROUPS_AT_ONCE))
+    let task = ResetTask { is_all: groups.all_groups, is_single, plan: plan(context, &command)?, command };
+    let one =
+        async |admin: &mut ClusterAdmin, group: &str, follows| reset_one(context, admin, &task, group, follows).await;
+    super::for_each_group(&mut context.admin()?, GroupSelection { groups: names, ..groups }, one).await
 }
 
 /// The reset that is applied to each group.
 struct ResetTask {
+    is_all: bool,
     is_single: bool,
     plan: ResetPlan,
     command: ResetOffsetsArgs,
@@ -174,30 +99,34 @@ enum ResetPlan {
     Resets(Vec<OffsetReset>),
 }
 
-impl ResetTask {
-    /// Returns nothing for a group that only `--all-groups` has selected, and that the file does not mention.
-    fn resets_of(&self, group: &str, is_all: bool) -> Result<Vec<OffsetReset>, ClientError> {
-        let text = match &self.plan {
-            ResetPlan::Resets(resets) => return Ok(resets.clone()),
-            ResetPlan::File(text) => text,
-        };
-        let path = self.command.to.from_file.as_deref().unwrap_or(Path::new("-")).display();
-        let rows = csv::read(text, group, self.is_single);
-        let rows = rows.map_err(|error| ClientError::failed(format!("{path}: {error}")))?;
-        if rows.is_empty() && !is_all {
-            return Err(ClientError::failed(format!("{path}: the file has no offsets for group {group}")));
-        }
-        Ok(rows.into_iter().map(OffsetReset::from).collect())
-    }
-}
-
-async fn report(
+async fn reset_one(
     context: &Context,
-    ResetTask { is_single, command, .. }: &ResetTask,
+    admin: &mut ClusterAdmin,
+    ResetTask { is_all, is_single, plan, command }: &ResetTask,
     group: &str,
-    ResetOffsetsResponse { offsets, is_new, is_share, change_offset, .. }: ResetOffsetsResponse,
     follows: bool,
 ) -> Result<(), ClientError> {
+    let resets = match plan {
+        ResetPlan::Resets(resets) => resets.clone(),
+        ResetPlan::File(text) => {
+            let path = command.to.from_file.as_deref().unwrap_or(Path::new("-")).display();
+            let rows = csv::read(text, group, *is_single);
+            let rows = rows.map_err(|error| ClientError::failed(format!("{path}: {error}")))?;
+            if rows.is_empty() && *is_all {
+                return Ok(());
+            }
+            if rows.is_empty() {
+                return Err(ClientError::failed(format!("{path}: the file has no offsets for group {group}")));
+            }
+            rows.into_iter().map(OffsetReset::from).collect()
+        }
+    };
+
+    if !command.export || command.execute {
+        warn_of_running_job(context, group).await;
+    }
+    let ResetOffsetsResponse { offsets, is_new, is_share, change_offset, .. } =
+        reset_offsets(admin, group, command.share, resets, !command.execute).await?;
     for offset in &offsets {
         if let (Some(asked), true) = (offset.asked_offset, offset.error.is_empty()) {
             output::note(&format!(
@@ -264,8 +193,8 @@ async fn report(
     Err(error)
 }
 
-async fn warn_of_running_jobs(context: &Context, groups: Vec<String>) {
-    for (group, at_ms) in commits_without_member(context, groups).await {
+async fn warn_of_running_job(context: &Context, group: &str) {
+    if let Some(at_ms) = commit_without_member(context, group).await {
         output::note(&format!(
             "warning: group {group}: a client that is no member committed offsets {} ago; if it is a job that uses \
              assign(), stop it, or its next commit undoes this change",
@@ -458,19 +387,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-
-    #[test]
-    fn resets_overlap_while_they_wait_for_the_network() {
-        let sizes = |latency_ms: u64, work_ms: u64| {
-            let mut pace = ResetPace { groups: 1, groups_max: GROUPS_AT_ONCE, first_time: None };
-            [(); 6].map(|()| {
-                pace.on_chunk(Duration::from_millis(latency_ms + work_ms * pace.groups as u64));
-                pace.groups
-            })
-        };
-        assert_eq!(sizes(2000, 1), [4, 16, 50, 50, 50, 50]);
-        assert_eq!(sizes(0, 300), [4, 2, 8, 4, 2, 8]);
-    }
 
     const NONE: ResetTarget = ResetTarget {
         to_earliest: false,

@@ -115,13 +115,6 @@ fn check_commands(cluster: &Cluster, cli: &Cli, to_controller: &AtomicUsize) -> 
     let printed = if has_controller { cli.ok(histories)? } else { run(histories, 0, &["Fetch"])? };
     ensure_eq!(printed.matches("\"rebalances\"").count(), NAMES);
 
-    let reset = "group reset-offsets g00* g01* --all-topics --shift-by 1 --execute -o json";
-    let reports = serde_json::Deserializer::from_str(&cli.ok(reset)?).into_iter().collect::<Result<Vec<Value>, _>>()?;
-    ensure_eq!(reports.len(), 20);
-    for (number, report) in reports.iter().enumerate() {
-        ensure!(report["group"] == format!("g{number:03}") && report["offsets"][0]["new_offset"] == 2, "{report}");
-    }
-
     let verified = run("topic verify t*", 0, &["Fetch"])?;
     ensure!(verified.contains("200 replicas of 200 partitions"), "{verified}");
 
