@@ -191,14 +191,21 @@ impl Query {
     }
 
     /// Splits the condition at `and`, and translates each part into a flag of `odradek consume`. A part without an
-    /// equivalent flag is `None`.
+    /// equivalent flag is `None`, which follows the closest flag if there is one.
     pub fn consume_terms(&self) -> Vec<Option<ConsumeTerm>> {
         let mut terms = Vec::new();
         let mut open = Vec::from_iter(&self.condition);
         while let Some(expression) = open.pop() {
             match expression {
                 Expression::All(parts) => open.extend(parts.iter().rev()),
-                other => terms.push(consume_term(other)),
+                other => {
+                    let term = consume_term(other);
+                    // For `--where`, a field of another type is unequal. In SQL, it cannot be compared.
+                    let is_wider = matches!(term, Some(ConsumeTerm::Field(_)))
+                        && matches!(other, Expression::Compare(_, Comparison::NotEqual, _));
+                    terms.push(term);
+                    terms.extend(is_wider.then_some(None));
+                }
             }
         }
         terms

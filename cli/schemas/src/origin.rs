@@ -8,21 +8,27 @@ use odradek_client::text::json::{RAW_FORMAT, RecordEncodings, StoredEncoding};
 use odradek_records::Record;
 
 use crate::{
-    MissingSchema, OtherSchemas, RecordPart, RegistrySchemas, SchemaFrame, SchemaId, SchemaStore, named_schema,
+    MissingSchema, OtherSchemas, RecordPart, RegistrySchemas, SchemaFrame, SchemaId, SchemaStore, is_text, named_schema,
 };
 
 const PARTS: [RecordPart; 2] = [RecordPart::Key, RecordPart::Value];
+const INT64_BYTES: usize = size_of::<i64>();
 
 pub struct SchemaOrigin {
     cluster: String,
     schemas: RegistrySchemas,
     /// The parts that name a schema in most of the topic's recent records.
     framed_parts: Vec<RecordPart>,
+    /// True if the topic's values are 64-bit integers, which begin like a schema ID from 2^24 upwards.
+    has_integer_values: bool,
     /// The fingerprints of the schemas that have read a record. Later records with their IDs are not decoded.
     confirmed: BTreeMap<SchemaId, String>,
 }
 
 impl SchemaOrigin {
+    /// The format that an export names for a part of which nothing but its first bytes suggests that it has a schema.
+    pub const DOUBTFUL_FORMAT: &'static str = "binary";
+
     /// Returns true if the record may name a schema.
     #[inline]
     pub fn applies_to(record: &Record) -> bool {
@@ -41,17 +47,38 @@ impl SchemaOrigin {
         });
 
         let cluster = topic.brokers.cluster_id.clone().unwrap_or_default();
-        let mut origin = Self { cluster, schemas, framed_parts, confirmed: BTreeMap::new() };
+        let mut origin = Self { cluster, schemas, framed_parts, has_integer_values: false, confirmed: BTreeMap::new() };
         for record in &recent {
             origin.look_up(store, record).await;
         }
+        origin.has_integer_values = origin.are_integers(&recent);
         origin
     }
 
-    /// Returns the part's schema frame, unless it is a key and the topic's keys are binary data without a schema.
+    /// Returns true if most `recent` values have the size of an integer, and are known to have no schema. An ID that
+    /// cannot be looked up shows nothing, because small Avro records have that size too.
+    fn are_integers(&self, recent: &[Record]) -> bool {
+        let has_size =
+            |record: &&Record| record.value.as_deref().is_some_and(|raw| raw.len() == INT64_BYTES && !is_text(raw));
+        let frames: Vec<_> =
+            recent.iter().filter(has_size).map(|record| named_schema(RecordPart::Value, record)).collect();
+        let unframed = frames.iter().filter(|frame| frame.is_none()).count();
+        let refuted = frames.iter().flatten().filter(|frame| match self.schemas.by_id.get(&frame.id) {
+            Some(Ok(schema)) => !schema.reads(**frame),
+            // If all values have IDs that the schema registry lacks, their producers may use another one.
+            _ => unframed > 0 && self.schemas.absent.contains(&frame.id),
+        });
+        2 * (unframed + refuted.count()) > recent.iter().filter(|record| record.value.is_some()).count()
+    }
+
+    /// Returns the part's schema frame, unless the topic has binary data of its length without a schema there.
     pub fn frame<'a>(&self, part: RecordPart, record: &'a Record) -> Option<SchemaFrame<'a>> {
         let frame = named_schema(part, record)?;
-        let is_bare = part == RecordPart::Key && part.of(record).map(<[u8]>::len) == self.schemas.bare_key_length;
+        let bare_length = match part {
+            RecordPart::Key => self.schemas.bare_key_length,
+            RecordPart::Value => self.has_integer_values.then_some(INT64_BYTES),
+        };
+        let is_bare = part.of(record).map(<[u8]>::len) == bare_length;
         (frame.header_rest.is_some() || !is_bare).then_some(frame)
     }
 
@@ -76,7 +103,7 @@ impl SchemaOrigin {
         }
     }
 
-    /// Describes the parts that name a schema. If that schema has not been fetched, the description lacks its
+    /// Describes the parts that may name a schema. If that schema has not been fetched, the description lacks its
     /// fingerprint, so that a failing schema registry fails only an import into another cluster.
     pub fn describe(&self, record: &Record) -> RecordEncodings {
         let [key, value] = PARTS.map(|part| self.describe_part(part, record));
@@ -92,8 +119,9 @@ impl SchemaOrigin {
             // The IDs in binary data are too many to look up, so the others speak for this one.
             None => !self.schemas.absent.is_empty(),
         };
-        (fingerprint.is_some() || !has_answered && self.is_meant(part, frame)).then(|| StoredEncoding {
-            format: RAW_FORMAT.to_owned(),
+        let is_meant = fingerprint.is_some() || !has_answered && self.is_meant(part, frame);
+        Some(StoredEncoding {
+            format: if is_meant { RAW_FORMAT } else { Self::DOUBTFUL_FORMAT }.to_owned(),
             fingerprint,
             cluster: Some(self.cluster.clone()),
             ..Default::default()

@@ -56,24 +56,26 @@ async fn older_versions(
     Ok(types)
 }
 
-/// Returns the latest schemas of the subjects that are named after their records in the same way as that of `name`.
+/// Returns the latest schemas of the subjects `TOPIC-RECORD`, and of all subjects `RECORD` if `name` has only such a one.
 async fn named_by_subjects(
     registry: &RegistryClient,
     topic: &str,
     name: &str,
 ) -> Result<Vec<Arc<Schema>>, RegistryFailure> {
     let subjects = if_readable(registry.subjects(false).await)?.unwrap_or_default();
-    let prefixes = [format!("{topic}-"), String::new()];
-    let prefix = prefixes.iter().find(|prefix| subjects.contains(&format!("{prefix}{name}")));
+    let prefix = format!("{topic}-");
+    let own = [RecordPart::Key, RecordPart::Value].map(|part| default_subject(topic, part));
     // A record may have a subject of its name only for other schemas to refer to.
-    let has_own_subject = subjects.contains(&default_subject(topic, RecordPart::Value));
-    let Some(prefix) = prefix.filter(|prefix| !prefix.is_empty() || !has_own_subject) else { return Ok(Vec::new()) };
+    let omits_topic = subjects.iter().any(|subject| subject == name)
+        && !subjects.contains(&format!("{prefix}{name}"))
+        && !subjects.contains(&default_subject(topic, RecordPart::Value));
 
     let mut names = Vec::new();
     let mut requests = Vec::new();
-    for subject in &subjects {
+    for subject in subjects.iter().filter(|subject| !own.contains(subject)) {
+        let record = subject.strip_prefix(&prefix).or(omits_topic.then_some(subject.as_str()));
         // A name with a hyphen belongs to another topic, such as `TOPIC-retries`.
-        if let Some(name) = subject.strip_prefix(prefix).filter(|name| !name.contains('-')) {
+        if let Some(name) = record.filter(|name| !name.contains('-')) {
             names.push(name);
             requests.push(compiled(registry, registry.version(subject, None)));
         }

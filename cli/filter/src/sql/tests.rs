@@ -119,6 +119,8 @@ fn simple_conditions_become_flags_of_consume() {
     let field = ConsumeTerm::Field("to.zip>=5".into());
     let bound = Some(ConsumeTerm::Bound);
     assert_eq!(query.consume_terms(), [Some(key), Some(field), bound.clone(), bound, None]);
+    let unequal = ConsumeTerm::Field("total!=10".into());
+    assert_eq!(parse("value->'$.total' != 10").unwrap().consume_terms(), [Some(unequal), None]);
 }
 
 #[test]

@@ -37,13 +37,21 @@ enum SchemaMismatch {
 }
 
 impl SchemaMismatch {
-    /// Compares the fingerprint of an ID's schema in the source with its schema in the target.
-    fn between(source: Option<&str>, target: Option<&Schema>) -> Option<Self> {
-        match (source, target) {
-            (Some(source), Some(target)) => (source != target.fingerprint()).then_some(Self::Other),
-            (Some(_), None) => Some(Self::NotInTarget),
-            (None, _) => Some(Self::NotInSource),
-        }
+    /// Compares the fingerprint of an ID's schema in the source with its schema in the target. Unless `frame`
+    /// `is_meant` to name a schema in the source, it is binary data, and only at risk if the target's schema reads it.
+    fn between(
+        source: Option<&str>,
+        target: Option<&Schema>,
+        frame: SchemaFrame<'_>,
+        is_meant: impl FnOnce() -> bool,
+    ) -> Option<Self> {
+        let mismatch = match (source, target) {
+            (Some(source), Some(target)) if source == target.fingerprint() => return None,
+            (Some(_), Some(_)) => Self::Other,
+            (Some(_), None) => Self::NotInTarget,
+            (None, _) => Self::NotInSource,
+        };
+        (is_meant() || target.is_some_and(|schema| schema.reads(frame))).then_some(mismatch)
     }
 }
 
@@ -108,9 +116,10 @@ impl SchemaComparison {
                     let Some(frame) = self.origin.frame(part, record) else { continue };
                     let source = self.source.get(frame.id).await.map_err(|error| error.with_remedy(UNCHECKED))?;
                     let target = self.target.get(frame.id).await.map_err(|error| error.with_remedy(UNCHECKED))?;
-                    if let Some(mismatch) = SchemaMismatch::between(source.map(Schema::fingerprint), target)
-                        && (self.origin.is_meant(part, frame)
-                            || source.into_iter().chain(target).any(|schema| schema.reads(frame)))
+                    let is_meant =
+                        || self.origin.is_meant(part, frame) || source.is_some_and(|schema| schema.reads(frame));
+                    if let Some(mismatch) =
+                        SchemaMismatch::between(source.map(Schema::fingerprint), target, frame, is_meant)
                     {
                         let remedy = match mismatch {
                             SchemaMismatch::Other => "",
@@ -177,7 +186,10 @@ impl ImportedSchemas {
             return Ok(());
         }
         let target = lookup.get(frame.id).await.map_err(|error| error.with_remedy(&unchecked()))?;
-        let Some(mismatch) = SchemaMismatch::between(origin.fingerprint.as_deref(), target) else { return Ok(()) };
+        let is_meant = || origin.format != SchemaOrigin::DOUBTFUL_FORMAT;
+        let Some(mismatch) = SchemaMismatch::between(origin.fingerprint.as_deref(), target, frame, is_meant) else {
+            return Ok(());
+        };
         let remedy = match mismatch {
             SchemaMismatch::Other => "",
             SchemaMismatch::NotInTarget => ", or set ODRADEK_SCHEMA_REGISTRY to the registry of the target's consumers",

@@ -124,6 +124,15 @@ fn a_rare_event_type_is_a_rival(cluster: &Cluster, operator: &Operator) -> Resul
     operator.ok(&format!("{produce} --subject parcels-Sent"))?;
     operator.mentions(&format!("{produce} --encode"), 1, "it fits both Sent and Lost")?;
 
+    // The topic began with one type.
+    for (subject, name) in [("letters-value", "Posted"), ("letters-Returned", "Returned")] {
+        cluster.registry(1).register(subject, &record(name, ["a", "b"]).to_string())?;
+    }
+    operator.create("letters", 1)?;
+    let produce = produce.replace("parcels", "letters");
+    operator.ok(&format!("{produce} --subject letters-value"))?;
+    operator.mentions(&format!("{produce} --encode"), 1, "it fits both Posted and Returned")?;
+
     // The subjects are named after the records alone.
     let registry = cluster.registry(1);
     for name in ["shop.Opened", "shop.Closed"] {
@@ -214,6 +223,10 @@ fn a_pipe_needs_the_same_schemas(target: &Cluster, operator: &Operator) -> Resul
     operator.mentions(&pipe("users"), 1, "the key names schema 5, which the target cluster lacks")?;
     let unknown = format!("ODRADEK_SCHEMA_REGISTRY=http://{} {}", target.bootstrap(), pipe("bills"));
     operator.mentions(&unknown, 1, "whose meaning in the source cluster is unknown")?;
+    // Most of these records have no schema.
+    operator.create("mixed", 1)?;
+    operator.ok(r"printf '%s\n' 00000000019e1f54 7b7d 7b7d | odradek produce mixed --value-as hex")?;
+    operator.mentions(&unknown.replace("bills", "mixed"), 1, "whose meaning in the source cluster is unknown")?;
     operator.prints(&format!("odradek consume piped --count {there}"), "0")?;
 
     // These have the same schema, say nothing of their origin, or only begin like a schema id.
@@ -225,6 +238,13 @@ fn a_pipe_needs_the_same_schemas(target: &Cluster, operator: &Operator) -> Resul
     operator.ok(&pipe("binary"))?;
     operator.ok(&pipe("numbered").replace("piped", "numbered"))?;
     operator.prints(&format!("odradek consume piped --count {there}"), "5")?;
+
+    // The last value is also a bill with the schema id 1.
+    operator.create("counters", 1)?;
+    operator.ok(r"printf '%s\n' 5 33554431 25166082 | odradek produce counters --value-as int64")?;
+    let copy = format!("odradek topic copy counters counters --to-bootstrap {}", target.bootstrap());
+    operator.mentions(&copy, 0, "copied 3 records")?;
+    operator.ok(&pipe("counters").replace("piped", "counters"))?;
 
     // Within a cluster, the ids keep their meaning.
     operator.create("bills-again", 1)?;
