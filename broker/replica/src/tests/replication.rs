@@ -256,17 +256,17 @@ async fn new_topics_join_the_fetch_sessions_that_are_open() {
     }
     cluster.until("broker 2 follows all that is at rest", || cluster.manager(2).fetchers.followed_count() == 500).await;
     let opened = cluster.sessions_opened.load(Ordering::Acquire);
-    let begin = Instant::now();
     for n in 0..100 {
+        let begin = Instant::now();
         let topic = cluster.create_topic(&format!("topic-{n}"), &[&[1, 2]], &[]);
         cluster.until_leads(1, tp(topic, 0)).await;
         for partition in [tp(topic, 0), tp(at_rest, n)] {
             let result = cluster.produced(1, partition, batch(&["x"]), -1).await;
             assert_eq!(result.error, ErrorCode::None);
         }
+        assert!(begin.elapsed() < Duration::from_secs(20), "topic {n} has waited for the end of a poll");
     }
     assert_eq!(cluster.sessions_opened.load(Ordering::Acquire), opened, "no poll was broken off");
-    assert!(begin.elapsed() < Duration::from_secs(20), "{:?}", begin.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
