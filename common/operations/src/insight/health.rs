@@ -217,7 +217,8 @@ impl ClusterFacts {
             && nodes.brokers.keys().any(|id| nodes.verdict_of_broker(*id) == HealthVerdict::Good)
             && topics.iter().all(|topic| topic.unconfirmed == 0);
         let has_corruption = self.directories.iter().flat_map(|one| &one.integrity).any(|one| one.marked_count > 0);
-        let has_lone_voter = nodes.quorum.as_ref().is_some_and(QuorumHealth::lacks_copies);
+        let has_outsider = self.node_troubles.iter().any(|trouble| trouble.kind == Some(ProblemKind::QuorumNotJoined));
+        let has_lone_voter = nodes.quorum.as_ref().is_some_and(|quorum| quorum.lacks_copies(has_outsider));
 
         if topics.iter().any(|topic| topic.offline > 0) {
             DataSafety::Unavailable
@@ -621,6 +622,15 @@ mod tests {
         assert_eq!(with_quorum(1, &[2, 3]), (DataSafety::SingleCopy, vec![second, third.clone()], vec![]));
         assert_eq!(with_quorum(2, &[3]), (DataSafety::Safe, vec![third], vec![]));
         assert_eq!(with_quorum(3, &[4]), (DataSafety::Safe, vec![], vec![spare]));
+
+        let outsider = odradek_proto::admin::NodeCondition {
+            node: "controller:2".into(),
+            event: "quorum.not_joined".into(),
+            ..Default::default()
+        };
+        let mut facts = ClusterFacts { node_troubles: NodeTrouble::all_of(&[outsider]), ..healthy() };
+        facts.nodes.quorum = Some(QuorumHealth { voters: 1, active: Some(1), ..Default::default() });
+        assert_eq!(facts.safety(), DataSafety::SingleCopy);
     }
 
     #[test]

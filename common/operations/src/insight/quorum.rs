@@ -61,8 +61,9 @@ impl QuorumHealth {
     }
 
     /// Returns true if the quorum ends with the disk of its only voter, although other controllers are running.
-    pub fn lacks_copies(&self) -> bool {
-        self.voters == 1 && !self.observers.is_empty()
+    /// `has_outsider` means that one of them has not joined, and so is no observer.
+    pub fn lacks_copies(&self, has_outsider: bool) -> bool {
+        self.voters == 1 && (has_outsider || !self.observers.is_empty())
     }
 
     /// Returns the observers that must vote for the quorum to tolerate a failure. There are none without an active
@@ -151,7 +152,7 @@ mod tests {
             let status =
                 QuorumStatusResponse { leader_id: 1, controllers: controllers.collect(), ..Default::default() };
             let health = QuorumHealth::of(&status);
-            assert_eq!((health.missing_voters(), health.lacks_copies()), (missing, lacks_copies), "{members}");
+            assert_eq!((health.missing_voters(), health.lacks_copies(false)), (missing, lacks_copies), "{members}");
         }
     }
 
