@@ -114,7 +114,7 @@ fn a_reader_waits_after_aborted_records(console: &Console, cluster: &Cluster) ->
     cluster.cli().says("group lag newcomer", 0, "open transaction of payments")?;
     console.wait_for("/transactions", "newcomer")?;
     console.wait_for("/groups/group?name=newcomer", "may be lagging, at an open transaction")?;
-    console.wait_for("/transactions/transaction?id=payments", "3 groups").map(drop)
+    console.wait_for("/transactions/transaction?id=payments", "may hold up 3 groups").map(drop)
 }
 
 #[test]

@@ -227,9 +227,15 @@ impl TransactionReaders {
     }
 }
 
-fn holds_up<'a>(v: &Visit, held: impl ExactSizeIterator<Item = &'a GroupLag>) -> Html {
+fn holds_up<'a>(v: &Visit, held: impl ExactSizeIterator<Item = &'a GroupLag> + Clone) -> Html {
+    let verb = holding_verb(v, held.clone());
     let groups = group_links(v, held);
-    say!(v, { "It holds up " (groups) "." }, { "它阻塞了 " (groups) "。" })
+    say!(v, { "It " (verb) " " (groups) "." }, { "它" (verb) " " (groups) "。" })
+}
+
+/// A group without a commit may have read past the transaction with `read_uncommitted`.
+fn holding_verb<'a>(v: &Visit, mut held: impl Iterator<Item = &'a GroupLag>) -> &'static str {
+    if held.all(|lag| lag.lag.is_some()) { v.t("holds up", "阻塞了") } else { v.t("may hold up", "可能阻塞了") }
 }
 
 fn group_links<'a>(v: &Visit, lags: impl ExactSizeIterator<Item = &'a GroupLag>) -> Html {

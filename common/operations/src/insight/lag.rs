@@ -623,7 +623,8 @@ impl GroupLag {
             LagReason::OpenTransaction(open) => {
                 let owner = open.transactional_id.clone().unwrap_or_else(|| format!("producer {}", open.producer_id));
                 let age = open.started_ms.map(|started| format!(" for {}", span(clock.now_ms - started)));
-                format!("open transaction of {owner}{}", age.unwrap_or_default())
+                let doubt = if self.lag.is_none() { ", if the group uses read_committed" } else { "" };
+                format!("open transaction of {owner}{}{doubt}", age.unwrap_or_default())
             }
             LagReason::Held { records } => {
                 format!("{} held until dead letters can be written", counted(*records as usize, "record"))
@@ -808,7 +809,7 @@ mod tests {
         (first.committed, first.lag, first.uncommitted) = (None, None, Some(100));
         assert_eq!(why(&fresh, None), "open transaction of pay-3 for 3 s", "its log starts at the transaction");
         fresh.offsets.truncate(1);
-        assert_eq!(why(&fresh, None), "open transaction of pay-3 for 3 s", "the group has no commit at all");
+        assert_eq!(why(&fresh, None), "open transaction of pay-3 for 3 s, if the group uses read_committed");
     }
 
     #[test]

@@ -86,6 +86,7 @@ pub async fn show(v: &Visit) -> PageResult {
     let age = v.span_words(age_ms(v, described));
     let is_open = facts.is_ongoing() || described.state.starts_with("Prepare");
     let groups = v.counted(readers.held.len(), "group", "个消费组");
+    let verb = super::holding_verb(v, readers.held.iter());
 
     let headline = match (is_open, readers.held.is_empty()) {
         (false, _) => say!(v, { (name) " has no open transaction" }, { (name) " 没有未结束的事务" }),
@@ -94,8 +95,8 @@ pub async fn show(v: &Visit) -> PageResult {
         }
         (true, false) => say!(
             v,
-            { "The transaction of " (name) " has been open for " (age) " and holds up " (groups) },
-            { (name) " 的事务已持续 " (age) "，阻塞了 " (groups) }
+            { "The transaction of " (name) " has been open for " (age) " and " (verb) " " (groups) },
+            { (name) " 的事务已持续 " (age) "，" (verb) " " (groups) }
         ),
     };
 
@@ -115,13 +116,13 @@ pub async fn show(v: &Visit) -> PageResult {
         (ui::section(v.t("Owner", "所有者"), button(v, described), ui::facts(rows)))
         @if is_open {
             (ui::section(v.t("Partitions", "分区"), "", facts.partitions(v)))
-            (ui::section(v.t("Groups that it holds up", "被阻塞的消费组"), "", held_groups(v, readers)))
+            (ui::section(v.t("Groups that have reached it", "已到达该事务的消费组"), "", held_groups(v, readers)))
         }
     }))
 }
 
 fn held_groups(v: &Visit, readers: &TransactionReaders) -> Html {
-    let table = Table::new(v, v.t("Groups that it holds up", "被阻塞的消费组"), &readers.held)
+    let table = Table::new(v, v.t("Groups that have reached it", "已到达该事务的消费组"), &readers.held)
         .text(v.t("Group", "消费组"), |lag| ui::group(&lag.group))
         .number(v.t("Lag in records", "落后记录数"), |lag| lag.lag.map(|lag| v.number(lag)).unwrap_or_default())
         .number(v.t("Lag in time", "落后时间"), |lag| lag.lag_ms.map(|ms| v.span(ms)).unwrap_or_default())
