@@ -163,8 +163,10 @@ fn join(broker: &Node) -> anyhow::Result<()> {
     };
     let joined = call_as(broker, b"caf\xe9", 3, &request)?;
     ensure!(joined.error_code == 0 && joined.member_id.starts_with("caf\u{fffd}-"), "{joined:?}");
-    let described = call(broker, 4, &DescribeGroupsRequest { groups: vec!["joined".into()], ..Default::default() })?;
-    ensure!(described.groups[0].members[0].client_id == "caf\u{fffd}", "{described:?}");
+    // As in Kafka, a new group is described only once its first record is committed.
+    let describe = DescribeGroupsRequest { groups: vec!["joined".into()], ..Default::default() };
+    let member = wait_for("the group", LIMIT, || Ok(call(broker, 4, &describe)?.groups.remove(0).members.pop()))?;
+    ensure!(member.client_id == "caf\u{fffd}", "{member:?}");
     // The longest client id leaves no room for the rest of a member's id. The request still gets a response.
     call_as(broker, &[0xe9; Str::BYTES_MAX], 3, &JoinGroupRequest { group_id: "long".into(), ..request }).map(drop)
 }
