@@ -123,10 +123,9 @@ fn compare_command(cluster: &Cluster, console: &Console, selection: &Selection<'
     };
     assert_eq!(sorted(consume("-e")?), selection.ids(), "{:?}", selection.flags);
 
-    // Each of the newest timestamps among a partition's last 5 + 16 matches stands for its last record that is left.
+    // Each of the newest timestamps stands for the last record that is left in its partition.
     let mut left = selection.orders.clone();
-    let last_of = |partition| left.iter().rev().filter(move |order| order.partition == partition).take(21);
-    let mut places = Vec::from_iter((0..PARTITIONS).flat_map(last_of).map(|order| (order.timestamp, order.partition)));
+    let mut places = Vec::from_iter(left.iter().map(|order| (order.timestamp, order.partition)));
     places.sort_unstable();
     let mut newest = Vec::new();
     for (_, partition) in places.into_iter().rev().take(5) {

@@ -21,8 +21,6 @@ const STEP_GROWTH: usize = 4;
 /// that they may replace.
 const ROUND_MATCHES_MIN: usize = 4096;
 const ROUNDS_MIN: usize = 8;
-/// How many matches beyond the wanted ones may count for a partition, in case its last ones have old timestamps.
-const LATE_MATCHES_MAX: usize = 16;
 /// The number of records that are unpacked and printed at once.
 const PART_RECORDS: usize = 1024;
 
@@ -37,12 +35,19 @@ pub struct TailSearch {
 #[derive(Default)]
 struct PartitionTail {
     unsearched: Range<i64>,
-    /// The matches of earlier rounds, the newest first.
+    /// The last matches of earlier rounds, the last one first.
     kept: Vec<PackedRecord>,
-    /// The timestamps of those matches, in descending order.
+    /// The newest timestamps of all matches, including those that are not kept. They descend between rounds.
     times: Vec<Timestamp>,
     /// The matches of this round, the oldest first.
     round: VecDeque<PackedRecord>,
+}
+
+impl PartitionTail {
+    fn keep_newest_times(&mut self, count: usize) {
+        self.times.sort_by_key(|time| Reverse(*time));
+        self.times.truncate(count);
+    }
 }
 
 impl TailSearch {
@@ -55,6 +60,9 @@ impl TailSearch {
 
     /// Returns the offset ranges for the next round, or `None` if the search is complete.
     pub fn next_round(&mut self) -> Option<PartitionRanges> {
+        if self.is_complete() {
+            return None;
+        }
         let mut ranges = PartitionRanges::new();
         for (partition, tail) in &mut self.partitions {
             if !tail.unsearched.is_empty() {
@@ -63,41 +71,52 @@ impl TailSearch {
                 tail.unsearched.end = start;
             }
         }
-        (!ranges.is_empty()).then_some(ranges)
+        Some(ranges)
     }
 
     /// Adds the matches of one fetch.
     pub fn add(&mut self, fetched: &FetchedRecords) {
         let Some(tail) = self.partitions.get_mut(&fetched.partition) else { return };
-        let room = self.wanted + LATE_MATCHES_MAX - tail.kept.len();
+        tail.times.extend(fetched.records.iter().map(|record| record.timestamp));
+        if tail.times.len() > 2 * self.wanted {
+            tail.keep_newest_times(self.wanted);
+        }
+        let room = self.wanted - tail.kept.len();
         tail.round.extend(fetched.records[fetched.records.len().saturating_sub(room)..].iter().map(PackedRecord::of));
         tail.round.drain(..tail.round.len().saturating_sub(room));
     }
 
-    /// Ends a round. If the search has `wanted` matches and is not complete, returns the oldest of their timestamps,
-    /// which the caller looks up for [`Self::skip_before`].
+    /// Ends a round. If the search has `wanted` matches and is not complete, returns the oldest timestamp that can still
+    /// change its result, which the caller looks up for [`Self::skip_before`].
     pub fn end_round(&mut self) -> Option<Timestamp> {
         let matches: usize = self.partitions.values().map(|tail| tail.round.len()).sum();
         if matches * STEP_GROWTH < self.round_matches_max {
             self.step = self.step.saturating_mul(STEP_GROWTH);
         }
         for tail in self.partitions.values_mut() {
-            tail.times.extend(tail.round.iter().rev().map(|record| record.timestamp));
-            tail.times.sort_by_key(|time| Reverse(*time));
+            tail.keep_newest_times(self.wanted);
             tail.kept.extend(tail.round.drain(..).rev());
-            if tail.kept.len() == self.wanted + LATE_MATCHES_MAX {
-                tail.unsearched = 0..0;
-            }
         }
         self.drop_surplus();
 
-        let is_complete = self.partitions.values().all(|tail| tail.unsearched.is_empty());
-        if is_complete {
+        if self.is_complete() {
             return None;
         }
-        let (oldest, _) = self.newest().nth(self.wanted.checked_sub(1)?)?;
+        let (oldest, holder) = self.newest().nth(self.wanted.checked_sub(1)?)?;
+        // Of equal timestamps, that of the higher partition counts as newer.
+        let wins_ties = self.unfinished().all(|partition| partition <= holder);
         // Negative timestamps have special meanings in a lookup.
-        Some(oldest.max(Timestamp(0)))
+        Some(Timestamp(oldest.0.saturating_add(i64::from(wins_ties)).max(0)))
+    }
+
+    /// Iterates over the partitions that have unsearched offsets.
+    fn unfinished(&self) -> impl Iterator<Item = i32> {
+        self.partitions.iter().filter(|(_, tail)| !tail.unsearched.is_empty()).map(|(partition, _)| *partition)
+    }
+
+    /// Returns true if no partition can gain a place in the result any more.
+    fn is_complete(&self) -> bool {
+        self.unfinished().all(|open| self.newest().filter(|(_, partition)| *partition == open).count() == self.wanted)
     }
 
     /// Cuts each partition that has been searched completely to its share, which can only shrink from then on.
@@ -111,7 +130,7 @@ impl TailSearch {
         }
     }
 
-    /// Leaves out the offsets before `starts`, whose records are all older than the matches that were found.
+    /// Leaves out the offsets before `starts`, whose records are too old to change the result.
     pub fn skip_before(&mut self, starts: &BTreeMap<i32, i64>) {
         for (partition, tail) in &mut self.partitions {
             tail.unsearched.start = tail.unsearched.start.max(starts.get(partition).copied().unwrap_or(0));
@@ -256,6 +275,22 @@ mod tests {
         assert_eq!(search(&logs(1), 3, 1).0, [218, 219, 1]);
         assert_eq!(search(&logs(1), 1, 1).0, [1]);
         assert_eq!(search(&[vec![1, 900, 2, 3], (100..120).collect()], 3, 1).0, [118, 119, 3]);
+    }
+
+    #[test]
+    fn any_number_of_old_timestamps_hides_no_partition() {
+        for replayed in [25, 10_000] {
+            let late = (200..220).chain(std::iter::repeat_n(1, replayed)).chain([2, 3, 4]).collect();
+            assert_eq!(search(&[(100..120).collect(), late], 3, 1).0, [2, 3, 4]);
+        }
+    }
+
+    #[test]
+    fn a_search_ends_once_no_partition_can_gain_a_place() {
+        for logs in [vec![(0..10_000).rev().collect()], vec![vec![7; 10_000]; 3]] {
+            let (found, read) = search(&logs, 3, 1);
+            assert!(found.len() == 3 && read < 100, "{found:?} {read}");
+        }
     }
 
     #[test]
