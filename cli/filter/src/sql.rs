@@ -182,6 +182,11 @@ impl Query {
         self.condition.as_ref().map_or(Some(QueryBounds::ALL), |condition| bounds::of(condition, partition, false))
     }
 
+    /// Returns the literal to which the condition requires the key to be equal.
+    pub fn required_key(&self) -> Option<String> {
+        required_key(self.condition.as_ref()?)
+    }
+
     pub fn reads_key(&self) -> bool {
         self.condition.as_ref().is_some_and(|condition| condition.reads(Column::Key))
     }
@@ -209,6 +214,17 @@ impl Query {
             }
         }
         terms
+    }
+}
+
+fn required_key(condition: &Expression) -> Option<String> {
+    match condition {
+        Expression::All(parts) => parts.iter().find_map(required_key),
+        Expression::Compare(left, Comparison::Equal, right) => match (&**left, &**right) {
+            (Expression::Column(Column::Key), Expression::Literal(literal)) => Some(literal.text().into_owned()),
+            _ => None,
+        },
+        _ => None,
     }
 }
 

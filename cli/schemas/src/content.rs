@@ -222,11 +222,18 @@ pub struct ContentDecoder {
     pub schema: Option<Arc<Schema>>,
     pub internal: Option<InternalTopic>,
     pub unions: UnionStyle,
+    /// The integer key that a search asks for. Its bytes are read as that integer, even if a schema could decode them.
+    pub sought_key: Option<i64>,
 }
 
 type Decoded<'a> = Result<Content<'a>, MissingSchema>;
 
 impl ContentDecoder {
+    /// Returns the decoder for a search that asks for the decoded `key`.
+    pub fn seeking(self, key: Option<&[u8]>) -> Self {
+        Self { sought_key: key.and_then(|key| str::from_utf8(key).ok()?.parse().ok()), ..self }
+    }
+
     /// Decodes `raw`, the key or value of a record that has this `key` and these `headers`. If neither a format nor a
     /// schema applies, plain text and JSON are returned without being copied or validated.
     #[inline]
@@ -299,7 +306,8 @@ impl ContentDecoder {
         if is_guess && frame.is_some() && registry.unsampled_topic.is_some() {
             return Err(MissingSchema::OfKeys);
         }
-        let is_bare = is_guess && registry.bare_key_length == Some(raw.len());
+        let is_sought = self.sought_key.is_some_and(|key| raw == key.to_be_bytes());
+        let is_bare = is_guess && (is_sought || registry.bare_key_length == Some(raw.len()));
         let content = match frame.filter(|frame| !is_bare && is_worth_asking(frame)) {
             Some(frame) => self.decode_framed(raw, frame, registry)?,
             None => unframed.unwrap_or_else(|| self.without_schema(raw)),

@@ -289,6 +289,13 @@ fn a_key_is_an_integer_unless_it_is_text_or_a_schema_decodes_it() {
     ] {
         assert_eq!(read(&decoder, raw, &registry).unwrap().readable(), text.as_bytes());
     }
+
+    // These bytes are both 17064290 and "ab", so a search finds them as either.
+    for sought in ["17064290", "ab"] {
+        let decoder = decoder.clone().seeking(Some(sought.as_bytes()));
+        assert_eq!(read(&decoder, b"\0\0\0\0\x01\x04ab", &registry).unwrap().readable(), sought.as_bytes());
+        assert_eq!(read(&decoder, b"\0\0\0\0\x01\x04cd", &registry).unwrap().readable(), b"cd");
+    }
 }
 
 #[test]

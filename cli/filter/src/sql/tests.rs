@@ -113,6 +113,12 @@ fn bounds_narrow_what_is_read() {
 }
 
 #[test]
+fn only_an_equality_requires_a_key() {
+    assert_eq!(parse("offset > 1 and 42 = key").unwrap().required_key().as_deref(), Some("42"));
+    assert_eq!(parse("key > 42 and value = 42").unwrap().required_key(), None);
+}
+
+#[test]
 fn simple_conditions_become_flags_of_consume() {
     let query = parse("key = 'a' and 5 <= value->'$.to.zip' and offset between 1 and 2 and value like 'a'").unwrap();
     let key = ConsumeTerm::Key("a".into());

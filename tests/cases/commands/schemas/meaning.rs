@@ -112,7 +112,12 @@ fn keys_are_encoded_and_searched_like_values(cluster: &Cluster, operator: &Opera
     operator.ok(r"printf '%s:v\n' 5 90000000 25166082 | odradek produce numbered -K : --key-as int64")?;
     operator.prints("odradek consume numbered -e --decode --print key", "5 90000000 25166082")?;
     operator.mentions("odradek consume numbered --key 5", 1, "add --decode")?;
-    operator.mentions("echo 5:v | odradek produce numbered -K :", 1, "the keys of numbered are binary")
+    operator.mentions("echo 5:v | odradek produce numbered -K :", 1, "the keys of numbered are binary")?;
+
+    // All of these keys are also bills.
+    operator.create("lookalikes", 1)?;
+    operator.ok(r"printf '%s:v\n' 25166082 25166084 | odradek produce lookalikes -K : --key-as int64")?;
+    operator.prints("odradek consume lookalikes --decode --key 25166084 --print key", "25166084")
 }
 
 fn a_rare_event_type_is_a_rival(cluster: &Cluster, operator: &Operator) -> Result<()> {

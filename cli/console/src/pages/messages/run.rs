@@ -99,7 +99,9 @@ impl SearchRun {
         let range = SearchRange::resolve(v, request, &mut cluster).await?;
 
         let mut matcher = RecordMatcher::new(request.filter.clone(), request.query.clone());
-        matcher.key_decoder = schemas.decoder(&request.topic, RecordPart::Key, request.reading.key_format);
+        let required_key = request.query.as_ref().and_then(|query| query.required_key());
+        let key = request.filter.terms().key.as_deref().or(required_key.as_deref().map(str::as_bytes));
+        matcher.key_decoder = schemas.decoder(&request.topic, RecordPart::Key, request.reading.key_format).seeking(key);
         matcher.value_decoder = schemas.decoder(&request.topic, RecordPart::Value, request.reading.value_format);
         matcher.schemas = schemas.none_yet(&request.topic);
         if !follows {

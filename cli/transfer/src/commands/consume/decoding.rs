@@ -66,7 +66,7 @@ impl RecordDecoder {
 
         Ok(Some(Self {
             topic: topic.to_owned(),
-            key: decoder(RecordPart::Key, key_as),
+            key: decoder(RecordPart::Key, key_as).seeking(filter.key().map(|key| &key[..])),
             value: decoder(RecordPart::Value, args.value_as),
             schemas: store.none_yet(topic),
             encoded_parts: BTreeMap::new(),
