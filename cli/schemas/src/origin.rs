@@ -55,8 +55,8 @@ impl SchemaOrigin {
         origin
     }
 
-    /// Returns true if most `recent` values have the size of an integer, and are known to have no schema. An ID that
-    /// cannot be looked up shows nothing, because small Avro records have that size too.
+    /// Returns true if most `recent` values have the size of an integer, and no schema. Small Avro records have that
+    /// size too, so an unknown ID counts as an integer only beside a value of that size without any ID.
     fn are_integers(&self, recent: &[Record]) -> bool {
         let has_size =
             |record: &&Record| record.value.as_deref().is_some_and(|raw| raw.len() == INT64_BYTES && !is_text(raw));
@@ -65,8 +65,7 @@ impl SchemaOrigin {
         let unframed = frames.iter().filter(|frame| frame.is_none()).count();
         let refuted = frames.iter().flatten().filter(|frame| match self.schemas.by_id.get(&frame.id) {
             Some(Ok(schema)) => !schema.reads(**frame),
-            // If all values have IDs that the schema registry lacks, their producers may use another one.
-            _ => unframed > 0 && self.schemas.absent.contains(&frame.id),
+            _ => unframed > 0,
         });
         2 * (unframed + refuted.count()) > recent.iter().filter(|record| record.value.is_some()).count()
     }

@@ -250,6 +250,9 @@ fn a_pipe_needs_the_same_schemas(target: &Cluster, operator: &Operator) -> Resul
     let copy = format!("odradek topic copy counters counters --to-bootstrap {}", target.bootstrap());
     operator.mentions(&copy, 0, "copied 3 records")?;
     operator.ok(&pipe("counters").replace("piped", "counters"))?;
+    // The source has no schema registry, or one that does not answer.
+    operator.mentions(&format!("{copy} --schema-registry ''"), 0, "copied 3 records")?;
+    operator.ok(&unknown.replace("bills", "counters").replace("piped", "counters"))?;
 
     // Within a cluster, the ids keep their meaning.
     operator.create("bills-again", 1)?;
