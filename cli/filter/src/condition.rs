@@ -53,7 +53,8 @@ impl FieldCondition {
 
         let is_clear = is_plain && !has_join && !value.is_empty() && !name.contains([' ', '(', '+', '*', '%']);
         let doubt = (!is_clear).then(|| format!("compares the field `{name}` with the text '{value}'"));
-        let expression = Expression::FieldCompare(FieldPath::parse(name).ok()?.into(), comparison, value.to_owned());
+        let expression =
+            Expression::FieldCompare(FieldPath::parse(name).ok()?.into(), comparison, value.to_owned().into());
         Some(Self { expression, doubt })
     }
 }

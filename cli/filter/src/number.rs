@@ -6,9 +6,19 @@ use smallvec::SmallVec;
 
 /// The maximum length of a [`FixedPoint`] without its sign, and its number of decimal places.
 const FIXED_DIGITS: usize = 18;
+/// The factor that turns digits into a [`FixedPoint`], for each number of decimal places.
+const SCALES: [i64; FIXED_DIGITS + 1] = {
+    let mut scales = [1; FIXED_DIGITS + 1];
+    let mut places = FIXED_DIGITS;
+    while places > 0 {
+        scales[places - 1] = 10 * scales[places];
+        places -= 1;
+    }
+    scales
+};
 
 /// A short number without an exponent. Nearly all numbers are, and they compare faster than a [`DecimalNumber`].
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct FixedPoint(i128);
 
 impl FixedPoint {
@@ -33,7 +43,7 @@ impl FixedPoint {
     /// Returns `digits` with the point moved left by `places`.
     #[inline]
     pub fn new(digits: i64, places: usize) -> Self {
-        Self(i128::from(digits) * i128::from(10_i64.pow((FIXED_DIGITS - places) as u32)))
+        Self(i128::from(digits) * i128::from(SCALES[places]))
     }
 }
 

@@ -11,6 +11,7 @@ use super::list::LiteralList;
 use super::screen::{FieldScreen, RecentMatches, can_screen, required_word};
 use super::{QueryRecord, SqlValue};
 use crate::field::{FoundFields, unquoted};
+use crate::number::FixedPoint;
 use crate::{FieldPath, FieldSet, FieldSlot, HeaderNumber, escapes, number};
 
 /// Screening reads a value once for each use of a field. With more uses than this, parsing it is faster.
@@ -104,7 +105,7 @@ pub enum Expression {
     Compare(Box<Self>, Comparison, Box<Self>),
     /// Compares a JSON field of the value with untyped text, as in `zip=01067`. `compare_field` decides whether they
     /// are compared as numbers or as text.
-    FieldCompare(JsonField, Comparison, String),
+    FieldCompare(JsonField, Comparison, FieldOperand),
     /// Like `FieldCompare` for equality, with any text of a list.
     FieldIn(JsonField, Box<LiteralList>),
     In(Box<Self>, Box<LiteralList>),
@@ -126,6 +127,19 @@ pub struct JsonField {
 impl From<FieldPath> for JsonField {
     fn from(path: FieldPath) -> Self {
         Self { screen: FieldScreen::new(&path), path, slot: FieldSlot::default() }
+    }
+}
+
+/// The untyped text with which a field is compared, and its value if it is a short number.
+#[derive(Clone, Debug)]
+pub struct FieldOperand {
+    text: String,
+    number: Option<FixedPoint>,
+}
+
+impl From<String> for FieldOperand {
+    fn from(text: String) -> Self {
+        Self { number: FixedPoint::parse(&text), text }
     }
 }
 
@@ -157,7 +171,9 @@ impl RecordFields {
     fn require(&mut self, condition: &Expression) {
         match condition {
             Expression::All(parts) => parts.iter().for_each(|part| self.require(part)),
-            Expression::FieldCompare(_, Comparison::Equal, text) => self.required_words.extend(required_word(text)),
+            Expression::FieldCompare(_, Comparison::Equal, operand) => {
+                self.required_words.extend(required_word(&operand.text))
+            }
             Expression::Compare(left, Comparison::Equal, right) => {
                 if let Expression::Field { of, .. } = &**left
                     && let Expression::Column(Column::Value) = **of
@@ -299,7 +315,13 @@ impl Expression {
                 ordering.map(|ordering| comparison.accepts(ordering))
             }
             Self::FieldCompare(field, comparison, operand) => {
-                compare_field(parsed.value_field(field)?, *comparison, operand)
+                let json = parsed.value_field(field)?;
+                if let Some(right) = operand.number
+                    && let Some(left) = FixedPoint::parse(json)
+                {
+                    return Some(comparison.accepts(left.cmp(&right)));
+                }
+                compare_field(json, *comparison, &operand.text)
             }
             Self::FieldIn(field, list) => {
                 let json = parsed.value_field(field)?;

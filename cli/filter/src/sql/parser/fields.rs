@@ -51,7 +51,8 @@ impl SqlParser<'_> {
     pub(super) fn field_predicate(&mut self) -> Parsed<Expression> {
         let start = self.input.position;
         let path = self.field()?;
-        let compare = |comparison, value| Expression::FieldCompare(path.clone().into(), comparison, value);
+        let compare =
+            |comparison, value: String| Expression::FieldCompare(path.clone().into(), comparison, value.into());
 
         if let Some((_, comparison)) = SIGNS.iter().find(|(sign, _)| self.input.sign(sign)) {
             let value = self.field_value()?;
