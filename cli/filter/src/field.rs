@@ -11,6 +11,9 @@ use smallvec::SmallVec;
 pub use crate::escapes::unquoted;
 use crate::escapes::without_lone_surrogates;
 
+/// The size of a node's hash table, which is a power of two.
+const BUCKETS: usize = 128;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FieldError {
     #[error("the field's name is missing; write it as city, customer.city or items[0].price")]
@@ -51,11 +54,10 @@ pub struct FieldSet {
 /// The next steps of the paths that lead to one place. Each step has the index of its own node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct PathNode {
-    members: Vec<PathStep>,
+    /// The steps, in [`BUCKETS`] lists by their fingerprints. It is empty if no path continues here.
+    members: Vec<Vec<PathStep>>,
     /// The steps that can also be positions in a list.
     items: Vec<(usize, usize)>,
-    /// A bit for each fingerprint in `members`, which rules out most other names at once.
-    fingerprints: u64,
     /// The distinct lengths of the names after which a path continues.
     inner_lengths: Vec<usize>,
 }
@@ -104,8 +106,8 @@ impl FieldSet {
             index = node.member(step).unwrap_or(new);
             if index == new {
                 let fingerprint = fingerprint(step);
-                node.fingerprints |= bit_of(fingerprint);
-                node.members.push(PathStep { name: step.clone(), fingerprint, node: new });
+                node.members.resize_with(BUCKETS, Vec::new);
+                node.members[bucket_of(fingerprint)].push(PathStep { name: step.clone(), fingerprint, node: new });
                 node.items.extend(step.parse().ok().map(|position: usize| (position, new)));
                 self.nodes.push(PathNode::default());
             }
@@ -211,7 +213,7 @@ impl FieldSet {
 
     fn forget(&self, index: usize, spans: &mut Spans) {
         spans[index] = 0..0;
-        for step in &self.nodes[index].members {
+        for step in self.nodes[index].members.iter().flatten() {
             self.forget(step.node, spans);
         }
     }
@@ -221,10 +223,8 @@ impl PathNode {
     #[inline]
     fn member(&self, name: &str) -> Option<usize> {
         let wanted = fingerprint(name);
-        if self.fingerprints & bit_of(wanted) == 0 {
-            return None;
-        }
-        self.members.iter().find(|step| step.fingerprint == wanted && step.name == name).map(|step| step.node)
+        let bucket = self.members.get(bucket_of(wanted))?;
+        bucket.iter().find(|step| step.fingerprint == wanted && step.name == name).map(|step| step.node)
     }
 
     /// Iterates over the dots in `name` that may end a step after which a path continues.
@@ -252,8 +252,8 @@ fn fingerprint(name: &str) -> u32 {
 }
 
 #[inline]
-fn bit_of(fingerprint: u32) -> u64 {
-    1 << (fingerprint.wrapping_mul(0x9e37_79b1) >> 26)
+fn bucket_of(fingerprint: u32) -> usize {
+    (fingerprint.wrapping_mul(0x9e37_79b1) >> (u32::BITS - BUCKETS.ilog2())) as usize
 }
 
 #[cfg(test)]
