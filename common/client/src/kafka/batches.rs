@@ -57,7 +57,10 @@ pub fn select(
 /// This is inlined so that the optimised crate of its caller compiles the loop.
 #[inline]
 pub fn decode(batches: &[Batch], wanted: &Range<i64>) -> Result<Vec<Record>, Box<dyn Error>> {
-    let mut records = Vec::new();
+    // A corrupt count must not reserve much more memory than its batch has.
+    let counts = batches.iter().map(|batch| (batch.header.record_count as usize).min(batch.bytes.len() / 16));
+    let wanted_count = usize::try_from(wanted.end.abs_diff(wanted.start)).unwrap_or(usize::MAX);
+    let mut records = Vec::with_capacity(counts.sum::<usize>().min(wanted_count));
     for batch in batches {
         batch.check_crc()?;
         for record in batch.records(DECOMPRESSED_BYTES_MAX)? {
