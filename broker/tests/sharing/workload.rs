@@ -28,8 +28,11 @@ const FOLLOWED: i32 = 2;
 /// request ends a later one.
 const WAIT_MS: i32 = 600_000;
 const FETCH_VERSION: i16 = 17;
-/// A frame of this size takes memory from the budget, and its records are sent from their file.
-const LARGE_BYTES: usize = 20_000;
+/// A frame of this size takes memory from the budget. Its batch stays below 16 KiB, so it is appended in place even if a
+/// late append before the trace has made the disk look slow.
+const LARGE_BYTES: usize = 16_250;
+/// More records than this are sent from their file. A small and a large batch together exceed it.
+const COPIED_BYTES_MAX: usize = 16 * 1024;
 
 pub struct Cluster {
     _solo: Solo,
@@ -102,13 +105,16 @@ impl Cluster {
         let (polled, appended) =
             tokio::join!(consumer.call(FETCH_VERSION, &poll), produce(producer, (12, -1), topic_id, LED + number, 100));
         assert_eq!(appended, (0, *end));
-        *session = (with_records(polled.expect("an answer")), session_epoch + 1);
+        *session = (with_records(polled.expect("an answer"), 0), session_epoch + 1);
         assert_ne!(session.0, 0);
         *end += 1;
 
-        // A large batch that does not wait for the follower, and its fetch without a session.
+        // A large batch that does not wait for the follower, and fetches without a session: of it, and of both batches.
         assert_eq!(produce(producer, (13, 1), topic_id, LED + number, LARGE_BYTES).await, (0, *end));
-        with_records(consumer.call(FETCH_VERSION, &fetch(topic_id, LED + number, *end)).await.expect("an answer"));
+        for (offset, bytes) in [(*end, LARGE_BYTES), (*end - 1, COPIED_BYTES_MAX)] {
+            let fetched = consumer.call(FETCH_VERSION, &fetch(topic_id, LED + number, offset)).await;
+            with_records(fetched.expect("an answer"), bytes);
+        }
         *end += 1;
 
         // A batch that a fetcher of broker 1 appends.
@@ -214,9 +220,9 @@ fn fetch(topic_id: Uuid, partition: i32, fetch_offset: i64) -> FetchRequest {
     }
 }
 
-/// Returns the session's id.
-fn with_records(response: FetchResponse) -> i32 {
+/// Checks that the response has more than `bytes` of records. Returns the session's id.
+fn with_records(response: FetchResponse, bytes: usize) -> i32 {
     let records = response.responses[0].partitions[0].records.as_ref().and_then(Records::as_bytes);
-    assert!(records.is_some_and(|records| !records.is_empty()), "{response:?}");
+    assert!(records.is_some_and(|records| records.len() > bytes), "{response:?}");
     response.session_id
 }
