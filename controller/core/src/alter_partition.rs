@@ -84,7 +84,7 @@ impl Decider {
             })
             .collect();
 
-        request.partitions.iter().for_each(|change| self.note_copies(&draft.image, change));
+        request.partitions.iter().for_each(|change| self.note_joins(&draft.image, change));
         // The next moves of a decommission must count the replicas that have just caught up at their full size.
         draft.usage = self.balancer.reports.usage.clone();
         self.continue_decommissions(&mut draft, context.now);
@@ -99,14 +99,17 @@ impl Decider {
         topic.partition(change.partition).is_some_and(|partition| is_growing(&self.overlay, topic, partition))
     }
 
-    /// Notifies the balancer of each replica that a reassignment is adding and that has joined the ISR in the image
-    /// `after`.
-    fn note_copies(&mut self, after: &Image, change: &IsrChange) {
+    /// Notes each replica that has joined the ISR in the image `after`. Its link to the leader works, although its last
+    /// heartbeat may still report a cut. The balancer learns of those that a reassignment is adding.
+    fn note_joins(&mut self, after: &Image, change: &IsrChange) {
         let at = TopicIdPartition { topic_id: change.topic_id, partition: change.partition };
         let Some(before) = self.overlay.partition(at.topic_id, at.partition) else { return };
         let is_in_sync = |id| after.partition(at.topic_id, at.partition).is_some_and(|now| now.isr.contains(id));
-        for id in before.adding.iter().filter(|id| !before.isr.contains(id) && is_in_sync(*id)) {
-            self.balancer.reports.note_copy(*id, at, before);
+        for id in before.replicas.iter().filter(|id| !before.isr.contains(id) && is_in_sync(*id)) {
+            self.liveness.fetched(*id, before.leader);
+            if before.adding.contains(id) {
+                self.balancer.reports.note_copy(*id, at, before);
+            }
         }
     }
 }

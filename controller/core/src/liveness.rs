@@ -326,6 +326,13 @@ impl Liveness {
         brokers.flat_map(move |(id, broker)| broker.reports.current(now).map(|(peer, series)| (*id, peer, series)))
     }
 
+    /// Records that `follower` has fetched from `leader`, which refutes its reports so far of that broker's silence.
+    pub(crate) fn fetched(&mut self, follower: BrokerId, leader: BrokerId) {
+        if let Some(broker) = self.brokers.get_mut(&follower) {
+            broker.reports.forget(leader);
+        }
+    }
+
     /// Records that a stream has closed. Older streams are ignored, because after a reconnect the new stream may open
     /// before the old one closes.
     pub(crate) fn closed(&mut self, id: BrokerId, stream: StreamId, now: Instant) {

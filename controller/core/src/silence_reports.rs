@@ -50,6 +50,11 @@ impl SilenceReports {
         series.filter(|(_, duration)| *duration >= SERIES_DURATION_MIN).collect()
     }
 
+    /// Ends the series of reports about `peer`.
+    pub(crate) fn forget(&mut self, peer: BrokerId) {
+        self.since.retain(|(id, _), _| *id != peer);
+    }
+
     /// Returns the peers that are still being reported, each with the duration of its series of reports.
     pub(crate) fn current(&self, now: Instant) -> impl Iterator<Item = (BrokerId, Duration)> {
         let series = (now.saturating_since(self.latest) <= REPORT_GAP_MAX).then_some(&self.since);

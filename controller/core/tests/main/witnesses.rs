@@ -5,6 +5,7 @@ use std::time::Duration;
 use odradek_common::BrokerEpoch;
 use odradek_controller_core::heartbeat::Heartbeat;
 
+use crate::alter_partition::set_isr;
 use crate::cluster::{Broker, Cluster, settings};
 
 const STEP: Duration = Duration::from_millis(100);
@@ -181,4 +182,21 @@ fn one_end_of_a_broken_link_gives_up_its_leaderships() {
         }
         assert!(cluster.fenced().is_empty());
     }
+}
+
+#[test]
+fn a_report_from_before_a_follower_rejoined_removes_nobody() {
+    let (mut cluster, [one, two, three]) = busy_cluster();
+    for _ in 0..60 {
+        run(&mut cluster, 100, &[&three], None);
+        beat(&mut cluster, &one, [&two]);
+        beat(&mut cluster, &two, [&one]);
+    }
+    assert_eq!(cluster.state("t"), "leader 1 isr [1,3]");
+
+    set_isr(&mut cluster, &one, "t", &[1, 2, 3]).expect("accepted");
+    let healed = cluster.state("t");
+    // The follower's next heartbeat has not arrived yet.
+    cluster.tick();
+    assert_eq!(cluster.state("t"), healed);
 }
