@@ -111,7 +111,7 @@ async fn status(context: &Context) -> Result<(), ClientError> {
         return Err(ClientError::failed(format!("{divergence}, and run `{RECOVER_COMMAND}`")));
     }
     health.outage().map_or(Ok(()), |outage| {
-        Err(ClientError::failed(format!("{outage}; topics and leaders cannot change until enough controllers run")))
+        Err(ClientError::failed(format!("{outage}; topics and leaders cannot change without an active controller")))
     })
 }
 
@@ -164,7 +164,8 @@ fn page(context: &Context, status: &QuorumReport) -> Page {
     let state = match status.leader_id {
         Some(leader) => format!("active controller {leader}"),
         None if status.has_majority => "electing".to_owned(),
-        None => "no majority".to_owned(),
+        None if status.controllers.is_empty() => "state unknown".to_owned(),
+        None => "no majority responds".to_owned(),
     };
     let epoch = number(known(status.leader_epoch));
     let committed = number(known(status.high_watermark));

@@ -83,7 +83,8 @@ impl QuorumHealth {
         Some(format!("{brokers} metadata that the controllers lack; stop all controllers first"))
     }
 
-    /// Returns the reason why the metadata cannot change, or `None` if there is an active controller.
+    /// Describes what was observed instead of an active controller, or returns `None` if there is one. A controller that
+    /// does not respond may only be slow.
     pub fn outage(&self) -> Option<String> {
         let alive = self.voters - self.silent.len();
         let voters = self.voters;
@@ -91,10 +92,10 @@ impl QuorumHealth {
             if self.has_majority() {
                 "no controller is active; an election is in progress".to_owned()
             } else if voters == 0 {
-                "no majority: the brokers reach no active controller".to_owned()
+                "no active controller has responded in time, so the state of the quorum is unknown".to_owned()
             } else {
                 format!(
-                    "no majority: {alive} of {voters} controllers can be reached, and {} are required",
+                    "no majority responds: {alive} of {voters} controllers can be reached, and {} are required",
                     voters / 2 + 1
                 )
             }
@@ -128,6 +129,13 @@ mod tests {
             let status = QuorumStatusResponse { controllers: controllers.collect(), ..Default::default() };
             assert_eq!(QuorumHealth::of(&status), QuorumHealth { voters: 3, silent, active, ..Default::default() });
         }
+    }
+
+    #[test]
+    fn a_request_that_timed_out_says_nothing_about_the_majority() {
+        let outage = QuorumHealth::of(&QuorumStatusResponse { leader_id: -1, ..Default::default() }).outage();
+        let unknown = "no active controller has responded in time, so the state of the quorum is unknown";
+        assert_eq!(outage.as_deref(), Some(unknown));
     }
 
     #[test]

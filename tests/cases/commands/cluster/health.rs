@@ -75,14 +75,15 @@ fn dead_controllers_are_not_shown_as_alive() {
             ("status", 1, &format!("controller {} does not respond  odradek quorum status", follower.id)),
         ])?;
         active.kill()?;
-        operator.types(&[(&format!("--admin {admin} quorum status"), 1, "no majority: 1 of 3 controllers")])?;
+        operator.types(&[(&format!("--admin {admin} quorum status"), 1, "no majority responds: 1 of 3 controllers")])?;
         operator.sees(&[
             ("quorum status -o json", 1, r#""leader_id":null,"has_majority":false"#),
-            ("status", 1, "no majority: 1 of 3 controllers"),
+            ("status", 1, "no majority responds: 1 of 3 controllers"),
             ("topic create late --timeout 1", 3, "a change may still take effect"),
         ])?;
         cluster.controllers().find(|node| node.is_running()).context("a survivor")?.kill()?;
-        operator.sees(&[("quorum status --timeout 1", 1, "no majority"), ("status --timeout 1", 1, "no majority")])?;
+        let unknown = "the state of the quorum is unknown";
+        operator.sees(&[("quorum status --timeout 1", 1, unknown), ("status --timeout 1", 1, unknown)])?;
         cluster.controllers().try_for_each(|node| node.start())?;
         operator.sees(&[("status", 0, "1 broker, 3 controllers")])
     });

@@ -95,6 +95,7 @@ fn headline(
     };
 
     let is_diverged = quorum.as_ref().is_some_and(|health| !health.diverged.is_empty());
+    let quorum = quorum.filter(|health| health.voters > 0);
     let controllers = match quorum.map(|health| (health.active, health.silent.len(), health.has_majority())) {
         _ if is_diverged => v.t("the controllers lack the brokers' metadata", "控制器缺少 Broker 的元数据").to_owned(),
         None => v.t("the state of the controllers is unknown", "控制器状态未知").to_owned(),
@@ -103,7 +104,7 @@ fn headline(
             v.counted(silent, "controller does not respond|controllers do not respond", "个控制器没有响应")
         }
         Some((None, _, true)) => v.t("the controllers are electing a leader", "控制器正在选举").to_owned(),
-        Some((None, _, false)) => v.t("the controllers have no majority", "控制器未达到多数").to_owned(),
+        Some((None, _, false)) => v.t("no majority of the controllers responds", "响应的控制器未达到多数").to_owned(),
     };
     tr!(v, "{brokers}, and {controllers}", "{brokers}，{controllers}")
 }
@@ -258,8 +259,8 @@ mod tests {
         for (states, silent, active, expected) in [
             ([Responding; 2], vec![], Some(1), "2 brokers serve, and controller 1 is active"),
             ([Down, Responding], vec![2], Some(1), "1 of 2 brokers is down, and 1 controller does not respond"),
-            ([Down, Silent], vec![2, 3], None, "2 of 2 brokers are down, and the controllers have no majority"),
-            ([Responding; 2], vec![2, 3], None, "2 brokers respond, and the controllers have no majority"),
+            ([Down, Silent], vec![2, 3], None, "2 of 2 brokers are down, and no majority of the controllers responds"),
+            ([Responding; 2], vec![2, 3], None, "2 brokers respond, and no majority of the controllers responds"),
             ([CutOff; 2], vec![], Some(1), "2 brokers are fenced, and controller 1 is active"),
         ] {
             let fenced = states.map(|state| matches!(state, Down | CutOff));
