@@ -6,9 +6,8 @@
 use std::time::Duration;
 
 use odradek_common::time::{Instant, Now, Timestamp};
+use odradek_metadata::CLOCK_SKEW_MS_MAX;
 
-/// A system clock that is no further than this from the cluster's time is right.
-const SKEW_MS_MAX: u64 = 60_000;
 /// How long a difference must last. If all clocks jump together, as when their machine resumes, the cluster's time
 /// follows only after the next heartbeats.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(3);
@@ -29,7 +28,7 @@ pub struct ClockCheck {
 
 impl ClockCheck {
     pub fn judge(&mut self, system: Now, cluster_time: Option<Timestamp>) -> ClockVerdict {
-        let Some(time) = cluster_time.filter(|time| time.0.abs_diff(system.wall.0) > SKEW_MS_MAX) else {
+        let Some(time) = cluster_time.filter(|time| time.0.abs_diff(system.wall.0) > CLOCK_SKEW_MS_MAX) else {
             self.differs_since = None;
             return if cluster_time.is_some() { ClockVerdict::Right } else { ClockVerdict::Unknown };
         };

@@ -9,12 +9,12 @@
 use std::time::Duration;
 
 use odradek_common::time::{Instant, Now, Timestamp};
+use odradek_metadata::CLOCK_SKEW_MS_MAX;
 
 const DAY_MS: i64 = 86_400_000;
 /// A larger forward jump of a running broker's wall clock is distrusted.
 const JUMP_MS_MAX: i64 = DAY_MS;
-/// A forward jump of more than this, and at most `JUMP_MS_MAX`, counts only after `SMALL_JUMP_WAIT`.
-const SMALL_JUMP_MS_MIN: i64 = 60_000;
+/// A smaller one counts only after this time.
 const SMALL_JUMP_WAIT: Duration = Duration::from_secs(30);
 /// If the broker appears to have been stopped for longer than this, the wall clock is distrusted.
 const ABSENCE_MS_MAX: i64 = 30 * DAY_MS;
@@ -46,7 +46,7 @@ impl DeletionClock {
         let passed = now.instant.saturating_since(self.last_trusted.instant).as_millis();
         let expected = self.last_trusted.wall.0.saturating_add(i64::try_from(passed).unwrap_or(i64::MAX));
         let jump = now.wall.0.saturating_sub(expected);
-        if jump > SMALL_JUMP_MS_MIN {
+        if jump > CLOCK_SKEW_MS_MAX.cast_signed() {
             self.is_doubting = jump > JUMP_MS_MAX;
             let period =
                 if self.is_doubting { self.distrust_period } else { self.distrust_period.min(SMALL_JUMP_WAIT) };

@@ -58,3 +58,6 @@ pub use types::{
     FeatureRange, FlushChange, LeaderRecoveryState, PartitionRegistration, Replicas, ResourceType, Topic, directory,
     is_under_replicated,
 };
+
+/// Two wall clocks that differ by no more than this agree, and a clock that moves by no more has not jumped.
+pub const CLOCK_SKEW_MS_MAX: u64 = 60_000;

@@ -12,11 +12,10 @@ use std::time::Duration;
 
 use odradek_common::BrokerId;
 use odradek_common::time::{Instant, Now, Timestamp};
+use odradek_metadata::CLOCK_SKEW_MS_MAX;
 
 use crate::decider::Decider;
 
-/// Clocks that differ by no more than this agree.
-const SKEW_MS_MAX: u64 = 60_000;
 /// How long the clock in a heartbeat counts.
 const READING_AGE_MAX: Duration = Duration::from_secs(5);
 
@@ -93,7 +92,7 @@ impl Decider {
 }
 
 fn agree(one: Timestamp, other: Timestamp) -> bool {
-    one.0.abs_diff(other.0) <= SKEW_MS_MAX
+    one.0.abs_diff(other.0) <= CLOCK_SKEW_MS_MAX
 }
 
 /// Returns what the wall clock of `reading` shows at the later time `instant`, if it does not jump.
