@@ -2,9 +2,8 @@
 //! periodic expiry of committed offsets and transactional IDs is skipped.
 //!
 //! A wall clock that jumps a year ahead would expire all of them at once, and a deletion cannot be undone. After a
-//! large forward jump, this clock continues from the time before the jump, until the wall clock is corrected or has
-//! kept its new time for long enough. A smaller jump is held back only until the cluster's time can replace the clock
-//! ([`crate::clock_check`]).
+//! forward jump, this clock continues from the time before the jump, until the wall clock is corrected or has kept its
+//! new time for long enough. Unlike [`crate::clock_check`], this needs no other broker.
 
 use std::time::Duration;
 
@@ -12,10 +11,6 @@ use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_metadata::CLOCK_SKEW_MS_MAX;
 
 const DAY_MS: i64 = 86_400_000;
-/// A larger forward jump of a running broker's wall clock is distrusted.
-const JUMP_MS_MAX: i64 = DAY_MS;
-/// A smaller one counts only after this time.
-const SMALL_JUMP_WAIT: Duration = Duration::from_secs(30);
 /// If the broker appears to have been stopped for longer than this, the wall clock is distrusted.
 const ABSENCE_MS_MAX: i64 = 30 * DAY_MS;
 
@@ -26,12 +21,11 @@ pub struct DeletionClock {
     /// The last reading of the wall clock that was trusted.
     last_trusted: Now,
     doubted_since: Option<Instant>,
-    is_doubting: bool,
 }
 
 impl DeletionClock {
     pub fn new(doubt: Duration, now: Now) -> Self {
-        Self { distrust_period: doubt, last_trusted: now, doubted_since: None, is_doubting: false }
+        Self { distrust_period: doubt, last_trusted: now, doubted_since: None }
     }
 
     /// Records when the broker's files were last written, so that a clock jump during its downtime is detected too.
@@ -45,13 +39,9 @@ impl DeletionClock {
     pub fn read(&mut self, now: Now) -> Timestamp {
         let passed = now.instant.saturating_since(self.last_trusted.instant).as_millis();
         let expected = self.last_trusted.wall.0.saturating_add(i64::try_from(passed).unwrap_or(i64::MAX));
-        let jump = now.wall.0.saturating_sub(expected);
-        if jump > CLOCK_SKEW_MS_MAX.cast_signed() {
-            self.is_doubting = jump > JUMP_MS_MAX;
-            let period =
-                if self.is_doubting { self.distrust_period } else { self.distrust_period.min(SMALL_JUMP_WAIT) };
+        if now.wall.0.saturating_sub(expected) > CLOCK_SKEW_MS_MAX.cast_signed() {
             let since = *self.doubted_since.get_or_insert(now.instant);
-            if now.instant.saturating_since(since) < period {
+            if now.instant.saturating_since(since) < self.distrust_period {
                 return Timestamp(expected);
             }
         }
@@ -59,9 +49,9 @@ impl DeletionClock {
         now.wall
     }
 
-    /// Returns true if the last call of [`Self::read`] distrusted a large jump of the wall clock.
+    /// Returns true if the last call of [`Self::read`] distrusted the wall clock.
     pub fn is_doubting(&self) -> bool {
-        self.is_doubting
+        self.doubted_since.is_some()
     }
 }
 
@@ -84,18 +74,19 @@ mod tests {
     }
 
     #[test]
-    fn a_large_jump_ahead_counts_only_when_it_lasts() {
+    fn a_jump_ahead_counts_only_when_it_lasts() {
         assert_eq!(readings(24, 0, &[(0, 0), (1, YEAR), (2, YEAR + 1), (3, 3)]), [0, 1, 2, 3]);
         assert_eq!(readings(24, 0, &[(0, 0), (1, YEAR), (24, YEAR + 23), (25, YEAR + 24)]), [0, 1, 24, YEAR + 24]);
         assert_eq!(readings(24, 0, &[(0, 0), (1, YEAR), (2, 2), (30, YEAR)]), [0, 1, 2, 30], "each jump by itself");
-        assert_eq!(readings(24, 0, &[(0, 0), (1, 20), (2, 21), (3, -YEAR)]), [0, 1, 21, -YEAR], "small or backward");
+        assert_eq!(readings(24, 0, &[(0, 0), (1, 2), (24, 25), (25, 26)]), [0, 1, 24, 26], "small");
+        assert_eq!(readings(24, 0, &[(0, 0), (1, -YEAR)]), [0, -YEAR], "backward");
         assert_eq!(readings(24, 0, &[(0, 0), (1, 4), (2, 2)]), [0, 1, 2], "small and corrected");
         assert_eq!(readings(0, 0, &[(0, 0), (1, YEAR)]), [0, YEAR]);
     }
 
     #[test]
     fn a_start_long_after_the_last_run_is_a_jump() {
-        assert_eq!(readings(24, 5, &[(0, YEAR), (1, YEAR + 1), (2, 8)]), [5, 6, 8]);
+        assert_eq!(readings(24, 5, &[(0, YEAR), (1, YEAR + 1), (2, 7)]), [5, 6, 7]);
         assert_eq!(readings(24, 5, &[(0, 500)]), [500]);
         assert_eq!(readings(24, YEAR, &[(0, 5)]), [5]);
     }

@@ -4,7 +4,7 @@
 //! - [`purgatory`]: delayed requests, each of which is completed exactly once.
 //! - [`cleaning`]: which compacted log is cleaned next.
 //! - [`clock_check`]: when the cluster's time replaces a wrong system clock.
-//! - [`deletion_clock`]: the clock for retention, which distrusts large forward jumps of the wall clock.
+//! - [`deletion_clock`]: the clock for retention, which distrusts forward jumps of the wall clock.
 //! - [`log_source`]: where a partition's log comes from when it is opened.
 //! - [`log_start`]: how a leader applies and commits the log start offset in the metadata.
 //! - [`log_fate`]: whether a log without a partition is deleted, kept or set aside, and whether a stray log is adopted

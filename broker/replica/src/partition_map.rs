@@ -133,7 +133,7 @@ impl PartitionMap {
         }
     }
 
-    /// Returns the time by which old data expires. It stays behind the wall clock for a while after that has jumped far
+    /// Returns the time by which old data expires. It stays behind the wall clock for a while after that has jumped
     /// ahead. It never passes the system clock, from which files have their times.
     pub fn deletion_time(&self) -> Timestamp {
         let mut clock = self.clock.lock();
@@ -148,7 +148,7 @@ impl PartitionMap {
             tracing::warn!(
                 event = "clock.jumped",
                 ongoing = "",
-                days = now.wall.0.saturating_sub(time.0) / 86_400_000,
+                seconds = now.wall.0.saturating_sub(time.0) / 1_000,
                 remedy = "correct the clock; if it is right, wait for odradek.clock.doubt.ms",
                 "the clock has jumped ahead: retention and expiry ignore the jump"
             );

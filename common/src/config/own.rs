@@ -88,7 +88,7 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Long,
         "86400000",
         "[0,...]",
-        "How long retention and expiry ignore a forward jump of the broker's clock: more than a day while it is \
+        "How long retention and expiry ignore a forward jump of the broker's clock: more than a minute while it is \
          running, or more than 30 days since it last ran. With 0, the clock is trusted immediately.",
     ),
     own(

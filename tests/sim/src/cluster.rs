@@ -268,10 +268,11 @@ impl<'a> Cluster<'a> {
             Some(_) => security::broker_lines(name),
             None => format!("listeners=PLAINTEXT://{name}:{BROKER_PORT}\n"),
         };
-        // The simulated clients need no redirection, and scripts rely on the time that a stop takes.
+        // The simulated clients need no redirection, and scripts rely on the time that a stop takes. A run is too short to
+        // wait a day for deletions after a clock jump.
         let text = format!(
             "{}process.roles=broker\nnode.id={id}\n{listeners}controller.listener.names=CONTROLLER\nlog.dirs={}\n\
-             odradek.controlled.shutdown.linger.ms=0\n",
+             odradek.controlled.shutdown.linger.ms=0\nodradek.clock.doubt.ms=30000\n",
             self.common_lines(),
             names.join(",")
         );
