@@ -75,7 +75,11 @@ fn dead_controllers_are_not_shown_as_alive() {
             ("status", 1, &format!("controller {} does not respond  odradek quorum status", follower.id)),
         ])?;
         active.kill()?;
-        operator.types(&[(&format!("--admin {admin} quorum status"), 1, "no majority responds: 1 of 3 controllers")])?;
+        operator.types(&[(
+            &format!("--admin {admin} quorum status"),
+            1,
+            "no majority responds: 1 of 3 controllers",
+        )])?;
         operator.sees(&[
             ("quorum status -o json", 1, r#""leader_id":null,"has_majority":false"#),
             ("status", 1, "no majority responds: 1 of 3 controllers"),

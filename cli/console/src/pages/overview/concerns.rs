@@ -50,7 +50,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     for finding in &snapshot.findings {
         match &finding.subject {
             FindingSubject::Quorum(QuorumHealth { active: None, .. }) => {
-                clauses.push(v.t("no controller is active", "没有活跃的控制器").to_owned());
+                clauses.push(v.t("no active controller responds", "没有活跃的控制器响应").to_owned());
             }
             FindingSubject::Quorum(QuorumHealth { silent, .. }) => {
                 clauses.extend(counted(
@@ -188,7 +188,7 @@ fn of_quorum(v: &Reader, health: &QuorumHealth) -> Html {
     let alive = voters - health.silent.len();
     let silent = v.list(&health.silent);
     let headline = match (health.active, health.silent.len()) {
-        (None, _) => v.t("No controller is active", "没有活跃的控制器").to_owned(),
+        (None, _) => v.t("No active controller responds", "没有活跃的控制器响应").to_owned(),
         (_, 1) => tr!(v, "Controller {silent} does not respond", "控制器 {silent} 无响应"),
         _ => tr!(v, "Controllers {silent} do not respond", "控制器 {silent} 无响应"),
     };
