@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use futures::{StreamExt, stream};
 use odradek_client::access::rights::{AccessRight, ResourcePattern};
 use odradek_client::admin::error_of;
-use odradek_client::error::ClientError;
+use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::relay::{Relay, records, status::status};
 use odradek_client::text::time::EPOCH_SECONDS;
 use odradek_common::TopicId;
@@ -244,7 +244,7 @@ pub async fn reset_offsets(
         return Ok(planned);
     }
     if resets.iter().all(|reset| reset.kind() != ResetKind::Shift) {
-        return admin.call(&subject, request(resets, false)).await;
+        return admin.call(&subject, request(resets, false)).await.map_err(|error| with_doubt(error, group));
     }
     let to_offset = |offset: &ResetOffset| OffsetReset {
         topic: Some(offset.topic.clone()),
@@ -253,7 +253,8 @@ pub async fn reset_offsets(
         value: Some(offset.new_offset),
         ..Default::default()
     };
-    let done = admin.call(&subject, request(planned.offsets.iter().map(to_offset).collect(), false)).await?;
+    let done = admin.call(&subject, request(planned.offsets.iter().map(to_offset).collect(), false)).await;
+    let done = done.map_err(|error| with_doubt(error, group))?;
     planned.change_offset = done.change_offset;
 
     // Both lists are sorted by topic and partition.
@@ -263,6 +264,14 @@ pub async fn reset_offsets(
         planned.message = done.message;
     }
     Ok(planned)
+}
+
+/// Says that a reset without a response may have taken effect, because a repeated shift would move the offsets twice.
+fn with_doubt(error: ClientError, group: &str) -> ClientError {
+    if error.kind != ErrorKind::Unreachable {
+        return error;
+    }
+    error.with_remedy(&format!("group {group} may have been reset, so check its offsets before you repeat this"))
 }
 
 async fn log_offsets(relay: &Relay, moves: &[OffsetMove], position: OffsetPosition) -> LogOffsets {
@@ -295,5 +304,17 @@ async fn stretch(relay: &Relay, moves: &[OffsetMove], ends: &LogOffsets, directi
         records,
         from_ms: times.iter().filter_map(|[from, _]| *from).min(),
         until_ms: times.iter().map(|[_, until]| *until).reduce(|a, b| Some(a?.max(b?))).flatten(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_reset_without_a_response_is_in_doubt() {
+        let silent = with_doubt(ClientError::unreachable("no answer"), "g");
+        assert!(silent.message.starts_with("no answer; group g may have been reset"), "{silent}");
+        assert_eq!(with_doubt(ClientError::failed("refused"), "g").message, "refused");
     }
 }
