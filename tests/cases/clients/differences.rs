@@ -1,104 +1,27 @@
-//! Every client library meets the deliberate differences from Kafka in quotas, schema validation, tiered storage and mirrors.
-//!
-//! Each producer in `interop/` takes `BOOTSTRAP TOPIC FILE`, sends the file's lines one at a time, and prints `ACKED` or `FAILED ERROR`
-//! for each. It is idempotent if its library can continue after a rejected batch then.
-//! The consumers are those of `rereading`.
+//! Every client library meets the deliberate differences from Kafka in quotas, writes, tiered storage and mirrors.
+
+mod libraries;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_tests::client::NewTopic;
-use odradek_tests::process::Process;
-use odradek_tests::scripts::{node, python};
-use odradek_tests::{Cluster, Spec, ensure_eq, go, java, wait_for};
+use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 
-const LIMIT: Duration = Duration::from_secs(180);
-const TOPIC: &str = "orders";
-const CLIENTS: [&str; 9] =
-    ["aiokafka", "kafka-python", "librdkafka", "kafkajs", "franz-go", "sarama", "kafka-go", "java-2.1", "java-4.4"];
-
-/// The name of a program, and its class in Java.
-type Program = (&'static str, &'static str);
-const SEND: Program = ("send", "interop.Send");
-const REREAD: Program = ("reread", "interop.Reread");
-
-/// `None`, reported as skipped, on a machine that lacks the client's language.
-fn command(client: &str, (name, class): Program) -> Option<Command> {
-    let class_path = match client {
-        "aiokafka" | "kafka-python" | "librdkafka" => return python(&format!("{name}.py"), &[client]),
-        "kafkajs" => return node(&format!("{name}.js"), &[]),
-        "java-2.1" => java::class_path("java-old/2.1")?,
-        // The first jars in the class path are used.
-        "java-4.4" => format!("{}:{}", java::class_path("java")?, java::class_path("java-old/3.9")?),
-        _ => {
-            let mut command = Command::new(go::program()?);
-            command.args([client, name]);
-            return Some(command);
-        }
-    };
-    Some(java::java(&class_path, class, &[]))
-}
-
-/// Installs the programs first, because a cluster would wait for that.
-fn run(spec: Spec, body: impl FnOnce(&Cluster) -> anyhow::Result<()>) {
-    if CLIENTS.iter().all(|client| command(client, SEND).is_some()) {
-        spec.run(body);
-    }
-}
+use self::libraries::{
+    CLIENTS, LIMIT, TOPIC, check_consumer, check_producer, check_with_step, for_all_clients_at_once, for_each_client,
+    run,
+};
+use crate::monitoring::metrics::Scrape;
 
 fn one_broker() -> Spec {
     Spec::new(1, 1).small_internal_topics().set("group.initial.rebalance.delay.ms", 0)
 }
 
-/// Runs a program of one client, and returns the lines that begin with one of `words`.
-fn lines_of(
-    cluster: &Cluster,
-    client: &str,
-    program: Program,
-    arguments: &[&str],
-    words: &[&str],
-) -> anyhow::Result<Vec<String>> {
-    let mut command = command(client, program).context("it was there before")?;
-    command.arg(cluster.bootstrap()).args(arguments);
-    let log = tempfile::NamedTempFile::new()?;
-    let status = Process::start(command, log.path())?.wait(LIMIT);
-    let output = fs::read_to_string(log.path())?;
-    ensure!(status.is_ok_and(|status| status.success()), "{client}:\n{output:.5000}");
-    Ok(output.lines().filter(|line| words.iter().any(|word| line.starts_with(word))).map(str::to_owned).collect())
-}
-
-/// Checks that the client reports the expected outcome of each value, and that the topic gains exactly the accepted ones.
-fn check_producer(cluster: &Cluster, client: &str, values: &[(&str, bool)]) -> anyhow::Result<()> {
-    let file = tempfile::NamedTempFile::new()?;
-    fs::write(&file, Vec::from_iter(values.iter().map(|(value, _)| *value)).join("\n"))?;
-    let start = cluster.client().end_offset(TOPIC, 0)?;
-    let lines = lines_of(cluster, client, SEND, &[TOPIC, &file.path().to_string_lossy()], &["ACKED", "FAILED"])?;
-    let outcomes = Vec::from_iter(lines.iter().map(|line| line == "ACKED"));
-    ensure_eq!(outcomes, Vec::from_iter(values.iter().map(|(_, is_accepted)| *is_accepted)), "{client}: {lines:?}");
-
-    let stored = Vec::from_iter(cluster.client().read_all(TOPIC, 0, start)?.into_iter().map(|record| record.value));
-    let accepted = values.iter().filter(|(_, is_accepted)| *is_accepted).map(|(value, _)| value.as_bytes());
-    ensure_eq!(stored, Vec::from_iter(accepted), "{client}");
-    Ok(())
-}
-
-/// Checks that the client reads `values`, which end with `last`, before and after a seek.
-fn check_consumer(cluster: &Cluster, client: &str, values: &[String]) -> anyhow::Result<()> {
-    // The directory `.` exists, so the consumer seeks at once.
-    let lines = lines_of(cluster, client, REREAD, &[TOPIC, client, "."], &["READ "])?;
-    let expected = Vec::from_iter(values.iter().chain(values).map(|value| format!("READ {value}")));
-    ensure_eq!(lines, expected, "{client}");
-    Ok(())
-}
-
-/// Reports all the clients that fail.
-fn for_each_client(check: impl Fn(&str) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    let errors = Vec::from_iter(CLIENTS.into_iter().filter_map(|client| check(client).err()));
-    ensure!(errors.is_empty(), "{}", Vec::from_iter(errors.iter().map(|error| format!("{error:#}"))).join("\n"));
-    Ok(())
+fn with_metrics() -> Spec {
+    one_broker().set("odradek.metrics.listener", "127.0.0.1:0")
 }
 
 fn write(cluster: &Cluster, values: &[String]) -> anyhow::Result<()> {
@@ -123,27 +46,38 @@ fn large_values() -> Vec<String> {
     (0..6).map(|digit| digit.to_string().repeat(10_000)).chain(["last".to_owned()]).collect()
 }
 
+/// Gives each client ID these quotas. Every client writes `values` to a topic of its own, all but the first and the last without
+/// waiting, and then reads them from a common topic. Returns the broker's metrics.
+fn check_throttled(cluster: &Cluster, quotas: &str, values: &[String]) -> anyhow::Result<Scrape> {
+    for topic in CLIENTS.into_iter().chain([TOPIC]) {
+        cluster.client().create_topic(&NewTopic::new(topic, 1, 1))?;
+    }
+    write(cluster, values)?;
+    cluster.cli().ok("quota set --client-id odradek-tests consumer_byte_rate=1GiB/s request_percentage=1000")?;
+    // The default also covers kafka-go, whose producer has an empty client ID.
+    cluster.cli().ok(&format!("quota set --default-client-id {quotas}"))?;
+
+    let [first, pipelined @ .., last] = values else { anyhow::bail!("too few values") };
+    let pipelined = pipelined.join(" ");
+    for_all_clients_at_once(|client| {
+        check_producer(cluster, client, client, &[first, &pipelined, last].map(|line| (line.as_str(), true)))?;
+        check_consumer(cluster, client, values)
+    })?;
+    Scrape::of(cluster.broker(1))
+}
+
 #[test]
 #[ignore = "long: further clients and frameworks"]
 fn throttled_clients_write_and_read_each_record_once() {
-    run(one_broker().set("quota.window.num", 2), |cluster| {
-        cluster.client().create_topic(&NewTopic::new(TOPIC, 1, 1))?;
-        let values = large_values();
-        write(cluster, &values)?;
-        // The default also covers kafka-go, whose producer has an empty client ID.
-        let set_quota = |quota: &str| cluster.cli().ok(&format!("quota set --default-client-id {quota}"));
-
-        set_quota("consumer_byte_rate=20000")?;
-        for_each_client(|client| check_consumer(cluster, client, &values))?;
-
-        set_quota("consumer_byte_rate=1GiB/s producer_byte_rate=10000")?;
-        let accepted = Vec::from_iter(values.iter().map(|value| (value.as_str(), true)));
-        for_each_client(|client| {
-            let began = std::time::Instant::now();
-            check_producer(cluster, client, &accepted)?;
-            ensure!(began.elapsed() > Duration::from_secs(3), "{client} was not throttled");
-            Ok(())
-        })
+    run(with_metrics().set("quota.window.num", 2), |cluster| {
+        let metrics = check_throttled(cluster, "producer_byte_rate=20000 consumer_byte_rate=20000", &large_values())?;
+        for quota in ["producer_byte_rate", "consumer_byte_rate"] {
+            let selector = format!("odradek_quota_throttled_total{{quota={quota}}}");
+            let throttled = metrics.select(&selector).filter(|sample| sample.value > 0.0);
+            let throttled = Vec::from_iter(throttled.map(|sample| sample.labels.get("client_id")));
+            ensure_eq!(throttled.len(), CLIENTS.len(), "{quota} has throttled {throttled:?}");
+        }
+        Ok(())
     });
 }
 
@@ -154,7 +88,7 @@ fn producers_report_a_record_without_a_schema_and_continue() {
         ensure_eq!(cluster.registry(1).register("orders-value", r#""string""#)?, 1);
         cluster.client().create_topic(&NewTopic::new(TOPIC, 1, 1).config("confluent.value.schema.validation", true))?;
         let values = [("plain", false), ("\0\0\0\0\x01a", true), ("\0\0\0\0\x02b", false), ("\0\0\0\0\x01c", true)];
-        for_each_client(|client| check_producer(cluster, client, &values))
+        for_each_client(|client| check_producer(cluster, client, TOPIC, &values))
     });
 }
 
@@ -190,15 +124,18 @@ fn consumers_skip_nothing_while_the_object_store_is_slow_or_lacks_an_object() {
             cluster.wait_served()?;
             let before = losses();
             fs::remove_file(&object)?;
-            let outcome = std::thread::scope(|scope| {
-                let consumer = scope.spawn(|| check_consumer(cluster, client, &values));
-                let noticed = wait_for("a read of the object", LIMIT, || Ok((losses() > before).then_some(())));
-                fs::copy(&hidden, &object)?;
-                noticed.and(consumer.join().expect("the check does not panic"))
-            });
+            // The broker logs the loss only after 3 s of failed reads.
+            let outcome = check_with_step(
+                || check_consumer(cluster, client, &values),
+                "failed reads of the object",
+                || Ok(losses() > before),
+                || Ok(fs::copy(&hidden, &object).map(drop)?),
+            );
             // These two pass the error to the application, and the program ends at it.
             let is_reported = |error: &anyhow::Error| error.to_string().contains("trying to access log file");
             if ["sarama", "kafka-go"].contains(&client) && outcome.as_ref().is_err_and(is_reported) {
+                // The broker remembers a failed download for 500 ms.
+                std::thread::sleep(Duration::from_secs(1));
                 return check_consumer(cluster, client, &values);
             }
             outcome
@@ -217,9 +154,9 @@ fn clients_read_a_mirrored_topic_and_write_to_it_only_after_its_promotion() {
             copy.cli().ok(&format!("mirror create m --source {} --topics {TOPIC}", source.bootstrap()))?;
             wait_for("the copy", LIMIT, || Ok((copy.client().end_offset(TOPIC, 0)? == 2).then_some(())))?;
             for_each_client(|client| check_consumer(copy, client, &values))?;
-            for_each_client(|client| check_producer(copy, client, &[("early", false)]))?;
+            for_each_client(|client| check_producer(copy, client, TOPIC, &[("early", false)]))?;
             copy.cli().ok("mirror promote m --quiet-for 100ms --execute")?;
-            for_each_client(|client| check_producer(copy, client, &[("promoted", true)]))
+            for_each_client(|client| check_producer(copy, client, TOPIC, &[("promoted", true)]))
         })
     });
 }

@@ -17,8 +17,8 @@ use odradek_tests::wire::now_ms;
 use odradek_tests::{Cluster, Spec};
 
 pub(crate) use self::reference::check_secured;
-use self::scrape::{Scrape, wait_values};
-pub(crate) use self::scrape::{scraped, wait_value};
+use self::scrape::wait_values;
+pub(crate) use self::scrape::{Scrape, scraped, wait_value};
 use crate::protocol::compaction::alter_topic;
 
 const LIMIT: Duration = Duration::from_secs(30);

@@ -220,7 +220,8 @@ type franzSender struct {
 }
 
 func (f *franz) sender(topic string) sender {
-	return &franzSender{f.connect(), topic}
+	// Batches like the defaults of Java, so that a quota counts all bytes, and several requests are in flight.
+	return &franzSender{f.connect(kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerBatchMaxBytes(16384)), topic}
 }
 
 func (s *franzSender) send(partition int32, value []byte, done func(int64, error)) {

@@ -11,13 +11,18 @@ func sendLines(c client, topic, file string) {
 	text, err := os.ReadFile(file)
 	ok(err, "read %s", file)
 	producer := c.sender(topic)
-	outcomes := make(chan error, 1)
-	for value := range bytes.SplitSeq(text, []byte("\n")) {
-		producer.send(0, value, func(_ int64, err error) { outcomes <- err })
-		if err := <-outcomes; err != nil {
-			fmt.Println("FAILED", err)
-		} else {
-			fmt.Println("ACKED")
+	for line := range bytes.SplitSeq(text, []byte("\n")) {
+		values := bytes.Split(line, []byte(" "))
+		outcomes := make(chan error, len(values))
+		for _, value := range values {
+			producer.send(0, value, func(_ int64, err error) { outcomes <- err })
+		}
+		for range values {
+			if err := <-outcomes; err != nil {
+				fmt.Println("FAILED", err)
+			} else {
+				fmt.Println("ACKED")
+			}
 		}
 	}
 	producer.close()

@@ -15,13 +15,14 @@ async function main(args) {
   const kafka = new Kafka({ brokers: bootstrap.split(','), logLevel: logLevel.NOTHING })
   const producer = kafka.producer({ idempotent: true, createPartitioner: Partitioners.DefaultPartitioner })
   await producer.connect()
-  for (const value of readFileSync(file, 'utf8').split('\n')) {
-    try {
-      await producer.send({ topic, messages: [{ value }] })
-      console.log('ACKED')
-    } catch (error) {
-      console.log(`FAILED ${error}`)
-    }
+  for (const line of readFileSync(file, 'utf8').split('\n')) {
+    // An idempotent KafkaJS producer has one request in flight, and keeps the order only within one call.
+    const messages = line.split(' ').map(value => ({ value }))
+    const outcome = await producer.send({ topic, messages }).then(
+      () => 'ACKED',
+      error => `FAILED ${error}`,
+    )
+    messages.forEach(() => console.log(outcome))
   }
   await producer.disconnect()
 }

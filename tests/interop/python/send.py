@@ -12,32 +12,39 @@ import kafka
 CLIENT_ERRORS = (aiokafka.errors.KafkaError, confluent_kafka.KafkaException, kafka.errors.KafkaError)
 
 
-def send_lines(send: Callable[[bytes], object], file: Path) -> None:
-    for value in file.read_bytes().split(b"\n"):
-        try:
-            send(value)
-        except CLIENT_ERRORS as error:
-            print("FAILED", error, flush=True)
-        else:
-            print("ACKED", flush=True)
+def send_lines(send: Callable[[bytes], Callable[[], object]], file: Path) -> None:
+    """`send` returns a function that waits for the outcome."""
+    for line in file.read_bytes().split(b"\n"):
+        for wait in [send(value) for value in line.split(b" ")]:
+            try:
+                wait()
+            except CLIENT_ERRORS as error:
+                print("FAILED", error, flush=True)
+            else:
+                print("ACKED", flush=True)
 
 
 def with_librdkafka(args: argparse.Namespace) -> None:
-    producer = confluent_kafka.Producer({"bootstrap.servers": args.bootstrap, "enable.idempotence": True})
+    settings = {"bootstrap.servers": args.bootstrap, "enable.idempotence": True, "batch.num.messages": 1}
+    producer = confluent_kafka.Producer(settings)
 
-    def send(value: bytes) -> None:
+    def send(value: bytes) -> Callable[[], None]:
         errors: list[confluent_kafka.KafkaError | None] = []
         producer.produce(args.topic, value, on_delivery=lambda error, _: errors.append(error))
-        producer.flush()
-        if errors[0]:
-            raise confluent_kafka.KafkaException(errors[0])
+
+        def wait() -> None:
+            producer.flush()
+            if errors[0]:
+                raise confluent_kafka.KafkaException(errors[0])
+
+        return wait
 
     send_lines(send, args.file)
 
 
 def with_kafka_python(args: argparse.Namespace) -> None:
     producer = kafka.KafkaProducer(bootstrap_servers=args.bootstrap.split(","), enable_idempotence=False)
-    send_lines(lambda value: producer.send(args.topic, value).get(), args.file)
+    send_lines(lambda value: producer.send(args.topic, value).get, args.file)
     producer.close()
 
 
@@ -47,9 +54,13 @@ def with_aiokafka(args: argparse.Namespace) -> None:
         await producer.start()
         return producer
 
+    def send(value: bytes) -> Callable[[], object]:
+        outcome = runner.run(producer.send(args.topic, value))
+        return lambda: runner.get_loop().run_until_complete(outcome)
+
     with asyncio.Runner() as runner:
         producer = runner.run(start())
-        send_lines(lambda value: runner.run(producer.send_and_wait(args.topic, value)), args.file)
+        send_lines(send, args.file)
         runner.run(producer.stop())
 
 

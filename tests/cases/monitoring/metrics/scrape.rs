@@ -41,14 +41,14 @@ pub(super) fn wait_values(node: &Node, expected: &[(&str, f64)]) -> anyhow::Resu
     })
 }
 
-pub(super) struct Sample {
+pub(crate) struct Sample {
     pub name: String,
     pub labels: BTreeMap<String, String>,
     pub value: f64,
 }
 
 /// One scrape in Prometheus' text format, which names the type of every family.
-pub(super) struct Scrape {
+pub(crate) struct Scrape {
     pub text: String,
     pub samples: Vec<Sample>,
 }
