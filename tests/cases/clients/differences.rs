@@ -81,6 +81,26 @@ fn throttled_clients_write_and_read_each_record_once() {
     });
 }
 
+/// Every request exceeds this quota, and is followed by a pause of one window. With a single window, its time is forgotten by then,
+/// so that the next fetch gets records.
+#[test]
+#[ignore = "long: further clients and frameworks"]
+fn clients_beyond_their_request_percentage_write_and_read_each_record_once() {
+    run(with_metrics().set("quota.window.num", 1), |cluster| {
+        let values = ["first", "second", "third", "last"].map(str::to_owned);
+        let metrics = check_throttled(cluster, "request_percentage=0.000001", &values)?;
+        for (request, least_each) in [("Produce", 3), ("Fetch", 2)] {
+            let pauses =
+                metrics.sum(&format!("kafka_network_requestmetrics_throttletimems_count{{request={request}}}"))?;
+            ensure!(
+                pauses as usize >= least_each * CLIENTS.len(),
+                "{pauses} responses to {request} had a throttle time"
+            );
+        }
+        Ok(())
+    });
+}
+
 #[test]
 #[ignore = "long: further clients and frameworks"]
 fn producers_report_a_record_without_a_schema_and_continue() {
