@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_tests::client::NewTopic;
+use odradek_tests::disk::SmallDisk;
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 
 use self::libraries::{
     CLIENTS, LIMIT, TOPIC, check_consumer, check_producer, check_with_step, for_all_clients_at_once, for_each_client,
     run,
 };
-use crate::monitoring::metrics::Scrape;
+use crate::faults::disks::restart_on;
+use crate::monitoring::metrics::{Scrape, wait_value};
 
 fn one_broker() -> Spec {
     Spec::new(1, 1).small_internal_topics().set("group.initial.rebalance.delay.ms", 0)
@@ -98,6 +100,46 @@ fn clients_beyond_their_request_percentage_write_and_read_each_record_once() {
             );
         }
         Ok(())
+    });
+}
+
+/// The error is NOT_LEADER_OR_FOLLOWER up to Produce version 7. Batches that are in flight behind a refused one get the same.
+#[test]
+#[ignore = "long: further clients and frameworks"]
+fn producers_retry_until_a_full_disk_has_room_again() {
+    if !SmallDisk::is_available() {
+        return;
+    }
+    run(with_metrics(), |cluster| {
+        let broker = cluster.broker(1);
+        let disk = SmallDisk::mount(cluster.scratch("disk")?, 48)?;
+        let data = disk.path().join("data");
+        fs::create_dir(&data)?;
+        restart_on(cluster, 1, &[&data, &broker.data()])?;
+        restart_on(cluster, 1, &[&data])?;
+        cluster.client().create_topic(&NewTopic::new(TOPIC, 1, 1))?;
+        let values = large_values();
+        write(cluster, &values)?;
+        let refusals = || -> anyhow::Result<f64> {
+            let metrics = Scrape::of(broker)?;
+            let responses = metrics.select("kafka_network_requestmetrics_errors_total{request=Produce}");
+            Ok(responses.filter(|sample| sample.labels["error"] != "NONE").map(|sample| sample.value).sum())
+        };
+
+        for_each_client(|client| {
+            disk.fill()?;
+            wait_value(broker, "odradek_log_directory_full", 1.0)?;
+            let before = refusals()?;
+            // kafka-python pipelines without idempotence, so that its retries may change the order.
+            let lines = if client == "kafka-python" { values.clone() } else { vec![values.join(" ")] };
+            let lines = Vec::from_iter(lines.iter().map(|line| (line.as_str(), true)));
+            check_with_step(
+                || check_producer(cluster, client, TOPIC, &lines),
+                "a refused write",
+                || Ok(refusals()? > before),
+                || disk.clear(),
+            )
+        })
     });
 }
 
