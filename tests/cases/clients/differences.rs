@@ -15,6 +15,7 @@ use self::libraries::{
     CLIENTS, LIMIT, TOPIC, check_consumer, check_producer, check_with_step, for_all_clients_at_once, for_each_client,
     run,
 };
+use super::rereading::move_leader;
 use crate::faults::disks::restart_on;
 use crate::monitoring::metrics::{Scrape, wait_value};
 
@@ -138,6 +139,33 @@ fn producers_retry_until_a_full_disk_has_room_again() {
                 "a refused write",
                 || Ok(refusals()? > before),
                 || disk.clear(),
+            )
+        })
+    });
+}
+
+/// Writes wait for the handover, so that producers without idempotence or with `acks=1` lose and repeat nothing either.
+#[test]
+#[ignore = "long: further clients and frameworks"]
+fn producers_write_each_record_once_through_a_planned_leader_change() {
+    run(Spec::new(1, 2).set("quota.window.num", 2), |cluster| {
+        cluster.client().create_topic(&NewTopic::assigned(TOPIC, &[&[1, 2]]))?;
+        // This keeps a producer busy for several seconds on any machine.
+        cluster.cli().ok("quota set --default-client-id producer_byte_rate=15000")?;
+        let values = Vec::from_iter((0..600).map(|number| number.to_string()));
+        let lines = Vec::from_iter(values.iter().map(|value| (value.as_str(), true)));
+        for_each_client(|client| {
+            let start = cluster.client().end_offset(TOPIC, 0)?;
+            let written = || anyhow::Ok(cluster.client().end_offset(TOPIC, 0)? - start);
+            check_with_step(
+                || check_producer(cluster, client, TOPIC, &lines),
+                "a first record",
+                || Ok(written()? > 0),
+                || {
+                    move_leader(cluster, TOPIC)?;
+                    ensure!(written()? < lines.len() as i64, "it has finished before the leader changed");
+                    Ok(())
+                },
             )
         })
     });

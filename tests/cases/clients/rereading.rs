@@ -90,7 +90,7 @@ fn write(cluster: &Cluster, key: &str, value: &str) -> anyhow::Result<()> {
 }
 
 /// Lets the other broker lead the only partition of a topic, while all connections stay open.
-fn move_leader(cluster: &Cluster, topic: &str) -> anyhow::Result<()> {
+pub fn move_leader(cluster: &Cluster, topic: &str) -> anyhow::Result<()> {
     let former = cluster.client().wait_isr(topic, 0, &[1, 2])?.leader;
     let next = 3 - former;
     cluster.cli().ok(&format!("reassign run {topic}:0={next},{former}"))?;
