@@ -331,7 +331,17 @@ impl Consumer {
         // A mirror copies that batch. Compaction leaves one that looks the same if the records had no timestamps.
         for header in batches.iter().map(|batch| batch.header).filter(|header| header.stands_for_lost_records()) {
             let offsets = header.base_offset.0.max(wanted.start)..header.next_offset().0.min(next);
-            if !offsets.is_empty() && self.has_compact_policy().await != Some(true) {
+            if offsets.is_empty() {
+                continue;
+            }
+            if self.has_compact_policy().await == Some(true) {
+                eprintln!(
+                    "odradek: {name}: offsets {} to {} are missing, unless they had no timestamps and were compacted; \
+                     see `odradek loss list`",
+                    offsets.start,
+                    offsets.end - 1
+                );
+            } else {
                 self.note_missing(partition, offsets);
             }
         }

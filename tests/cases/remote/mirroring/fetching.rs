@@ -51,7 +51,14 @@ fn a_copy_shows_which_records_its_source_has_lost() {
                 consumed.expect(1, words)?;
             }
         }
-        target.cli().says("mirror promote m --quiet-for 100ms --execute", 0, "promoted")
+        target.cli().says("mirror promote m --quiet-for 100ms --execute", 0, "promoted")?;
+
+        let topic = rereading::TOPIC;
+        source.cli().ok(&format!("config set topic/{topic} cleanup.policy=compact min.compaction.lag.ms=3600000"))?;
+        let consume = format!("consume {topic} --from-beginning -e");
+        wait_for("the report for a compacted topic", LIMIT, || {
+            source.cli().says(&consume, 0, "offsets 2 to 2 are missing, unless").map(Some)
+        })
     });
 }
 
