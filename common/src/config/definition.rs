@@ -297,12 +297,16 @@ pub fn check_value_size(value: &str) -> Result<(), InvalidConfig> {
 pub fn edit_list(current: &str, edit: &str, adds: bool) -> String {
     let mut edited: Vec<&str> = items(current).collect();
     let trimmed = edit.trim_end_matches(',');
-    for item in trimmed.split(',').map(str::trim).filter(|_| edit.is_empty() || !trimmed.is_empty()) {
-        if !adds {
-            edited.retain(|other| *other != item);
-        } else if !edited.contains(&item) {
-            edited.push(item);
-        }
+    if trimmed.is_empty() && !edit.is_empty() {
+        return edited.join(",");
+    }
+    let named = trimmed.split(',').map(str::trim);
+    if adds {
+        let mut present: BTreeSet<&str> = edited.iter().copied().collect();
+        edited.extend(named.filter(|item| present.insert(item)));
+    } else {
+        let removed: BTreeSet<&str> = named.collect();
+        edited.retain(|item| !removed.contains(item));
     }
     edited.join(",")
 }

@@ -457,8 +457,6 @@ fn edited(kind: ResourceType, name: &str, current: Option<&str>, adds: bool, ite
     };
     match definition {
         Some(definition) if definition.kind == ConfigType::List => {
-            // The time of an edit grows with the square of its length.
-            check_value_size(items).map_err(invalid_config)?;
             Ok(edit_list(current.or(definition.default).unwrap_or_default(), items, adds))
         }
         _ if kind == ResourceType::Broker => {

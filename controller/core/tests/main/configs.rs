@@ -304,8 +304,4 @@ fn a_request_with_long_lists_stops_early_even_if_it_changes_nothing() {
         let outcomes = cluster.run(|decider, context| decider.incremental_alter_configs(context, &changes, true));
         assert_eq!(outcomes.iter().filter(|outcome| outcome.result.is_ok()).count(), expected);
     }
-
-    changes[0].operations[0].1 = ConfigOperation::Subtract("1:1,".repeat(10_000));
-    let outcomes = cluster.run(|decider, context| decider.incremental_alter_configs(context, &changes[..1], true));
-    assert_eq!(outcomes[0].result.as_ref().map_err(|error| error.code), Err(ErrorCode::InvalidConfig));
 }
