@@ -228,10 +228,10 @@ fn resets(cluster: &Cluster, now: i64) -> anyhow::Result<()> {
     fails(cluster, "group reset-offsets readers --from-file absent.csv", FAILED, &["absent.csv"])?;
     ensure_eq!(json(cluster, "group describe readers")?["lag"], 8, "nothing was changed");
 
-    // Done at last; and a shift goes its way once.
+    // Done at last; and a shift goes its way once, even if the group is named twice.
     let done = json(cluster, "group reset-offsets readers --topic orders:1 --to-offset 7 --execute")?;
     ensure!(done["executed"] == true, "{done}");
-    let done = json(cluster, "group reset-offsets readers --all-topics --shift-by -3 --execute")?;
+    let done = json(cluster, "group reset-offsets readers readers --all-topics --shift-by -3 --execute")?;
     ensure_eq!(by_partition(&done, "offsets", "old_offset"), offsets(&[("orders", 0, 12), ("orders", 1, 7)]), "{done}");
     let described = json(cluster, "group describe readers")?;
     let committed = by_partition(&described, "partitions", "committed");

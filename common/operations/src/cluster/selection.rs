@@ -65,7 +65,7 @@ impl TopicSelection {
 /// Expands patterns to the names of the matching topics. Sends no request if there is no pattern.
 pub async fn topic_names(admin: &mut ClusterAdmin, typed: Vec<String>) -> Result<Vec<String>, ClientError> {
     if !typed.iter().any(|text| is_pattern(text)) {
-        return Ok(typed);
+        return Ok(without_repeats(&typed));
     }
     Ok(TopicSelection::read(admin, &typed, false).await?.complete()?.into_iter().map(|topic| topic.name).collect())
 }
@@ -80,7 +80,7 @@ pub async fn all_groups(admin: &mut ClusterAdmin) -> Result<Vec<String>, ClientE
 /// selects only that group.
 pub async fn group_names(admin: &mut ClusterAdmin, typed: &[String]) -> Result<Vec<String>, ClientError> {
     if !typed.iter().any(|text| is_pattern(text)) {
-        return Ok(typed.to_vec());
+        return Ok(without_repeats(typed));
     }
     let all = BTreeSet::from_iter(all_groups(admin).await?);
     let mut chosen = BTreeSet::new();
@@ -92,6 +92,12 @@ pub async fn group_names(admin: &mut ClusterAdmin, typed: &[String]) -> Result<V
         }
     }
     Ok(chosen.into_iter().cloned().collect())
+}
+
+/// Keeps the first of equal names, because a command such as a shift of offsets would otherwise act twice.
+fn without_repeats(names: &[String]) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    names.iter().filter(|name| seen.insert(*name)).cloned().collect()
 }
 
 fn no_match(noun: &str, pattern: &str) -> ClientError {
