@@ -109,6 +109,9 @@ async fn for_each_group(
     for (position, group) in names.iter().enumerate() {
         match work(admin, group, position > 0).await {
             Err(error) if error.is_broken_pipe() => return Err(error),
+            Err(error) if names.len() > 1 && !error.message.contains(&format!("group {group}")) => {
+                failures.push(error.reworded(|message| format!("group {group}: {message}")));
+            }
             outcome => failures.extend(outcome.err()),
         }
     }
