@@ -29,7 +29,7 @@ use workload::{Model, Step};
 
 /// Returns the number of prefixes that are tried, spread evenly when there are more.
 fn sampled_prefixes() -> usize {
-    if std::env::var_os("ODRADEK_LONG").is_some() { 120 } else { 40 }
+    if std::env::var_os("ODRADEK_LONG").is_some() { 120 } else { 12 }
 }
 
 /// Another workload with another life, for those who want to try more than one: `ODRADEK_SEED=7 cargo test ...`.

@@ -49,10 +49,11 @@ const NODES_MAX: u16 = 9;
 const PORTS_SHOWN: u16 = 130;
 
 macro_rules! pages {
-    ($($name:ident: $page:literal,)*) => {
+    ($($(#[$attribute:meta])* $name:ident: $page:literal,)*) => {
         const PAGES: &[&str] = &[$($page),*];
         $(
             #[test]
+            $(#[$attribute])*
             fn $name() -> anyhow::Result<()> {
                 follow($page)
             }
@@ -65,12 +66,14 @@ pages! {
     tutorial: "tutorial.md",
     command_line: "command-line.md",
     topics: "topics.md",
+    #[ignore = "long: further clients and frameworks"]
     grpc: "grpc.md",
     records: "records.md",
     racks: "racks.md",
     registry: "registry.md",
     groups: "groups.md",
     queues: "queues.md",
+    #[ignore = "long: further clients and frameworks"]
     streams: "streams.md",
     replication: "replication.md",
     by_hand: "by-hand.md",
@@ -87,6 +90,7 @@ pages! {
     alarms: "alarms.md",
     backups: "backups.md",
     declarative: "declarative.md",
+    #[ignore = "long: Apache Kafka"]
     migrating: "migrating.md",
 }
 

@@ -103,11 +103,13 @@ fn sarama_does_everything_and_survives_a_kill() {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn kafka_go_does_everything_and_survives_a_kill() {
     everything("kafka-go", None);
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn sessions_of_franz_go_copy_exactly_once_while_a_coordinator_is_killed() {
     let Some(program) = program() else { return };
     let spec = Spec::new(1, 3).set("offsets.topic.num.partitions", 3).set("transaction.state.log.num.partitions", 3);

@@ -231,6 +231,7 @@ fn the_client_2_1_works_while_a_broker_is_killed() {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn the_client_2_8_works_while_a_broker_is_killed() {
     old_client("java-old/2.8", &["CooperativeStickyAssignor"]);
 }
@@ -271,6 +272,7 @@ fn every_codec_round_trips_with_a_client_of_each_line() {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn a_producer_survives_the_kill_of_a_leader() {
     let Some(class_path) = class_path("java") else { return };
     Spec::new(3, 3).run(|cluster| {

@@ -70,6 +70,7 @@ impl<'a> ToolSession<'a> {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn the_tools_that_measure_move_and_tell_work() {
     let Some(tools) = KafkaTools::new() else { return };
     Spec::new(1, 3).set("group.initial.rebalance.delay.ms", 0).run(|cluster| {

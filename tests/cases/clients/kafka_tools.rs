@@ -24,6 +24,7 @@ const VERIFIABLE_CONSUMER: &str = "org.apache.kafka.tools.VerifiableConsumer";
 const DUMP_LOG_SEGMENTS: &str = "org.apache.kafka.tools.DumpLogSegments";
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn topics_are_managed_and_records_go_through_the_console() {
     let Some(tools) = KafkaTools::new() else { return };
     Spec::new(1, 3).run(|cluster| {
@@ -160,6 +161,7 @@ fn consumer_groups_are_read_by_and_managed() {
 
 /// Every file of a partition that Kafka can print: it checks CRCs, index entries and their order on the way.
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn kafka_reads_our_log_files() {
     let Some(tools) = KafkaTools::new() else { return };
     Spec::new(1, 1).run(|cluster| {

@@ -63,6 +63,7 @@ fn the_address_of_a_controller_is_enough() {
 }
 
 #[test]
+#[ignore = "long: waits for timeouts"]
 fn the_address_of_a_broker_is_enough_behind_a_firewall() {
     spec(1, 2).proxied().run(|cluster| {
         let controller = cluster.nodes().iter().position(|node| node.address == cluster.admin());

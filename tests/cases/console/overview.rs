@@ -136,6 +136,7 @@ fn the_overview_leaves_a_broker_that_is_cut_off_or_frozen() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn every_page_shows_the_facts_of_apache_kafka() -> Result<()> {
     let Some(tools) = KafkaTools::new() else { return Ok(()) };
     let _permit = odradek_tests::cluster::Permit::take();

@@ -212,6 +212,7 @@ fn a_full_disk_refuses_records_until_there_is_room() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn replicas_move_between_directories_by_kafkas_tool() {
     Spec::new(1, 2).run(|cluster| {
         let first = cluster.broker(1).data();

@@ -46,6 +46,7 @@ fn the_units_are_valid_and_hardened() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: builds packages"]
 fn the_package_is_installed_run_upgraded_and_purged_under_systemd() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let Some(machine) = PrivateMachine::boot(dir.path())? else { return Ok(()) };

@@ -70,6 +70,7 @@ fn inventories_are_read_and_nodes_are_placed() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn one_machine_fails_one_joins_and_one_retires_as_the_page_shows() -> anyhow::Result<()> {
     let Some(mut lab) = Lab::enter(&[])? else { return Ok(()) };
     let page = GuidePage::read("machines.md")?;

@@ -272,6 +272,7 @@ fn operators_list_describe_find_and_abort_transactions() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn kafkas_tool_lists_describes_finds_and_aborts_transactions() {
     if let Some(tools) = KafkaTools::new() {
         operate(Some(tools));

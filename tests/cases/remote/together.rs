@@ -97,6 +97,7 @@ impl<'a> SecuredSite<'a> {
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn schemas_and_queues_survive_the_balancer_and_a_restore_on_a_secured_cluster() -> Result<()> {
     let store = tempfile::tempdir()?;
     spec(store.path()).run(|cluster| {

@@ -37,6 +37,7 @@ fn transcript(secured: &Secured) -> anyhow::Result<Vec<String>> {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn responses_are_kafkas_and_its_security_is_adopted() -> anyhow::Result<()> {
     let Some(tools) = KafkaTools::new() else { return Ok(()) };
     let quick = [("controller.quorum.append.linger.ms", "0")];

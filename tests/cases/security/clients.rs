@@ -152,6 +152,7 @@ impl LoginPlan {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn every_client_logs_in_with_each_of_its_mechanisms() {
     let in_python = |client| scripts::python("secured.py", &[client]);
     let in_go = |client| {

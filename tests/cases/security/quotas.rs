@@ -33,6 +33,7 @@ fn security() -> Security {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn clients_are_throttled_as_by_apache_kafka() {
     let spec = HOURS.iter().fold(Spec::new(1, 1), |spec, (name, value)| spec.set(name, value));
     spec.secured(security()).set("odradek.metrics.listener", "127.0.0.1:0").run(|cluster| {

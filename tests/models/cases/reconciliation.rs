@@ -525,6 +525,7 @@ fn members_that_are_fenced_give_no_partition_to_two() {
 }
 
 #[test]
+#[ignore = "long: many states"]
 fn coordinators_that_die_and_topics_that_grow_give_no_partition_to_two() {
     holds("lost coordinators", GroupScope { coordinators_lost: 1, unheard: 1, ..QUIET });
     holds("a growing topic", GroupScope { growths: 1, unheard: 1, members: 3, ..QUIET });

@@ -109,6 +109,7 @@ fn a_cleaner_that_overtakes_a_copy_revives_keys() {
 }
 
 #[test]
+#[ignore = "long: many states"]
 fn no_uncommitted_record_survives_under_a_leader_that_was_copied_after_compaction() {
     holds("a new replica", NEW_REPLICA, ALL);
     // Each of the two is enough, so one side may be of an earlier release.

@@ -95,6 +95,7 @@ fn one_sign_of_silence_fences_no_broker() {
 
 /// In this seed, a broker is 300 ms away.
 #[test]
+#[ignore = "long: a long simulated time"]
 fn many_partitions_are_served_in_time_beside_a_far_broker() {
     one("admin", 15);
 }

@@ -26,6 +26,8 @@ mod tiers;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_odradek-sim");
 /// Short scenarios of different areas. Only long runs compare the traces of the others.
 const ALWAYS_COMPARED: [&str; 7] = ["all", "bad-days", "groups", "queues", "recovery", "registry-mirror", "tiered"];
+/// This scenario takes as long as all others together.
+const LONGEST: &str = "mirror";
 
 /// Runs one seed, and returns the output: the trace and the report.
 fn one(scenario: &str, seed: u64) -> String {
@@ -75,7 +77,13 @@ fn compare_traces(index: usize) {
 
 #[test]
 fn each_scenario_keeps_the_rules_in_its_first_seed() {
-    for_scenarios(|_| true, |index| _ = first_run(index));
+    for_scenarios(|name| name != LONGEST, |index| _ = first_run(index));
+}
+
+#[test]
+#[ignore = "long: a long simulated time"]
+fn the_longest_scenario_keeps_the_rules_in_its_first_seed() {
+    for_scenarios(|name| name == LONGEST, |index| _ = first_run(index));
 }
 
 #[test]

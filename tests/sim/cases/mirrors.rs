@@ -26,12 +26,14 @@ fn a_cut_stays_permitted_until_the_leader_has_made_it() {
 
 /// In this seed, a follower learns of a reverse after its leader, and the source has compacted the start of its epoch.
 #[test]
+#[ignore = "long: a long simulated time"]
 fn a_late_follower_of_a_compacted_topic_discards_what_its_leader_has_discarded() {
     crate::one("erring-mirror", 14);
 }
 
 /// The first seed of this scenario has no reversal.
 #[test]
+#[ignore = "long: a long simulated time"]
 fn an_operator_who_fails_over_and_reverses_is_told_of_each_lost_commit() {
     let output = crate::one("erring-mirror", 2);
     assert!(output.contains("\"topic reversed\""), "{output}");

@@ -99,6 +99,7 @@ fn a_move_of_a_log_without_tombstones_survives_a_rolling_restart() {
 }
 
 #[test]
+#[ignore = "long: a long simulated time"]
 fn copies_of_compacted_logs_fit_on_a_disk_with_room_for_the_largest() {
     play("tight-disk");
     play("superseded-copy");

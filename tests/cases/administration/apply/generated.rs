@@ -225,6 +225,7 @@ fn only_a_harmful_file_needs_confirmation() {
 }
 
 #[test]
+#[ignore = "long: large input"]
 fn only_a_harmful_file_needs_confirmation_where_resources_without_acls_are_open() {
     check_generated_files(2, true);
 }

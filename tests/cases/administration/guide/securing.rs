@@ -87,6 +87,7 @@ fn ensure_all_once(place: &GuideDirectory, mut written: Vec<String>) -> anyhow::
 
 /// The producer writes with `acks=all` through the rotation, and through the restart of every node after it.
 #[test]
+#[ignore = "long: takes minutes"]
 fn authority() -> anyhow::Result<()> {
     let mut producer = None;
     let mut is_checked = false;
@@ -114,6 +115,7 @@ fn securing() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn enabling_security() -> anyhow::Result<()> {
     if !odradek_tests::may_use("more time") {
         return Ok(());

@@ -64,6 +64,7 @@ fn output_fits_terminals_and_names_stay_text() {
 }
 
 #[test]
+#[ignore = "long: large input"]
 fn ten_thousand_topics_are_listed_changed_and_deleted() {
     spec(1, 1).run(|cluster| {
         let topics = (0..10_000).map(|number| CreatableTopic {

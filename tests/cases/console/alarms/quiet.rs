@@ -30,6 +30,7 @@ struct Shop<'a> {
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn an_uneventful_month_leaves_the_ledger_empty_and_a_true_loss_still_raises_the_alarm() {
     let spec = Spec::new(1, 4)
         .set("odradek.metrics.listener", "127.0.0.1:0")

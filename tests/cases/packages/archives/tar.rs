@@ -16,6 +16,7 @@ use super::{COMMAND_LIMIT, package, package_command, portable_package, printed_p
 const PROGRAMS: [&str; 4] = ["odradek", "odradek-broker", "odradek-controller", "odradek-console"];
 
 #[test]
+#[ignore = "long: builds packages"]
 fn the_archive_serves_records_outside_the_repository() -> anyhow::Result<()> {
     if !has("python3") {
         return Ok(());

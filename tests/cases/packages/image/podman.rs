@@ -39,6 +39,7 @@ fn story(name: &str) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: runs Podman"]
 fn a_node_starts_by_a_script_and_keeps_its_topic_on_bitnamis_volume() -> anyhow::Result<()> {
     story("quick")
 }

@@ -224,6 +224,7 @@ fn found(side: &mut ProbedBroker, topic: &str) -> anyhow::Result<(i64, Vec<LogRe
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn what_stays_is_what_apache_kafka_keeps() {
     let Some(tools) = KafkaTools::new() else { return };
     let spec = PROPERTIES.iter().fold(Spec::new(1, 1), |spec, (name, value)| spec.set(name, value));

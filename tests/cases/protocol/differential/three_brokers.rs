@@ -26,6 +26,7 @@ use super::{create, finish, level_created, topic};
 const STATE_LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn answers_are_kafkas_with_three_brokers() {
     let Some(tools) = KafkaTools::new() else { return };
     // Apache Kafka's default, where ours is 2 for three replicas.

@@ -260,6 +260,7 @@ fn a_pair_of_requests_has_the_outcome_of_one_after_the_other() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn a_pair_of_requests_has_the_outcome_that_it_has_in_kafka() {
     let Some(tools) = KafkaTools::new() else { return };
     // Kafka's broker answers a forwarded request before it knows the change itself, so what it does next is not defined.

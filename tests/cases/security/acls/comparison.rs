@@ -259,6 +259,7 @@ fn run(secured: &Secured, rows: &[Row]) -> anyhow::Result<Vec<Vec<Vec<Outcome>>>
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn every_api_needs_the_permissions_that_it_needs_in_kafka() {
     let Some(tools) = KafkaTools::new() else { return };
     let rows = rows();

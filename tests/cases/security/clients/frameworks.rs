@@ -110,6 +110,7 @@ fn spring_needs_only_its_topics_and_groups() {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn kafka_streams_needs_only_its_topics_and_the_prefix_of_its_id() {
     check("streams", STREAMS);
 }

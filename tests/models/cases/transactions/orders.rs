@@ -45,6 +45,7 @@ fn messages_that_come_again_break_no_transaction() {
 }
 
 #[test]
+#[ignore = "long: many states"]
 fn late_requests_break_no_transaction_even_if_the_coordinator_moves_and_returns() {
     let scope = TransactionScope { version: TransactionVersion::V0, late_requests: 1, coordinators_lost: 1, ..QUIET };
     assert!(check("a late request of the first protocol", TransactionWorld::new(scope), scope.states_max).is_complete);
