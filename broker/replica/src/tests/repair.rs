@@ -75,7 +75,8 @@ async fn the_scrub_makes_replicas_whole_that_are_each_damaged_elsewhere() {
     fs.remove_file(&segment(&fs, 3, 6)).expect("removed");
     until_whole(&cluster, partition, &whole).await;
     assert_eq!(cluster.isr(partition), [1, 2, 3]);
-    let scrubs = cluster.manager(1).describe_scrubs();
+    // Broker 1 may fetch a batch twice: a rewrite starts again if it meets damage that is not marked yet.
+    let scrubs = cluster.manager(2).describe_scrubs();
     assert_eq!(
         scrubs.iter().map(|scrub| scrub.fetched_bytes_total).sum::<u64>(),
         2 * whole.len() as u64 / BATCHES as u64
