@@ -50,8 +50,13 @@ fn large_values() -> Vec<String> {
 }
 
 /// Gives each client ID these quotas. Every client writes `values` to a topic of its own, all but the first and the last without
-/// waiting, and then reads them from a common topic. Returns the broker's metrics.
-fn check_throttled(cluster: &Cluster, quotas: &str, values: &[String]) -> anyhow::Result<Scrape> {
+/// waiting, and then reads them from a common topic unless it is in `only_writing`. Returns the broker's metrics.
+fn check_throttled(
+    cluster: &Cluster,
+    quotas: &str,
+    values: &[String],
+    only_writing: &[&str],
+) -> anyhow::Result<Scrape> {
     for topic in CLIENTS.into_iter().chain([TOPIC]) {
         cluster.client().create_topic(&NewTopic::new(topic, 1, 1))?;
     }
@@ -64,7 +69,7 @@ fn check_throttled(cluster: &Cluster, quotas: &str, values: &[String]) -> anyhow
     let pipelined = pipelined.join(" ");
     for_all_clients_at_once(|client| {
         check_producer(cluster, client, client, &[first, &pipelined, last].map(|line| (line.as_str(), true)))?;
-        check_consumer(cluster, client, values)
+        if only_writing.contains(&client) { Ok(()) } else { check_consumer(cluster, client, values) }
     })?;
     Scrape::of(cluster.broker(1))
 }
@@ -73,7 +78,8 @@ fn check_throttled(cluster: &Cluster, quotas: &str, values: &[String]) -> anyhow
 #[ignore = "long: further clients and frameworks"]
 fn throttled_clients_write_and_read_each_record_once() {
     run(with_metrics().set("quota.window.num", 2), |cluster| {
-        let metrics = check_throttled(cluster, "producer_byte_rate=20000 consumer_byte_rate=20000", &large_values())?;
+        let quotas = "producer_byte_rate=20000 consumer_byte_rate=20000";
+        let metrics = check_throttled(cluster, quotas, &large_values(), &[])?;
         for quota in ["producer_byte_rate", "consumer_byte_rate"] {
             let selector = format!("odradek_quota_throttled_total{{quota={quota}}}");
             let throttled = metrics.select(&selector).filter(|sample| sample.value > 0.0);
@@ -91,7 +97,8 @@ fn throttled_clients_write_and_read_each_record_once() {
 fn clients_beyond_their_request_percentage_write_and_read_each_record_once() {
     run(with_metrics().set("quota.window.num", 1), |cluster| {
         let values = ["first", "second", "third", "last"].map(str::to_owned);
-        let metrics = check_throttled(cluster, "request_percentage=0.000001", &values)?;
+        // kafka-python sends no SyncGroup during a pause, and joins again instead. It reads nothing from Kafka either.
+        let metrics = check_throttled(cluster, "request_percentage=0.000001", &values, &["kafka-python"])?;
         for (request, least_each) in [("Produce", 3), ("Fetch", 2)] {
             let pauses =
                 metrics.sum(&format!("kafka_network_requestmetrics_throttletimems_count{{request={request}}}"))?;

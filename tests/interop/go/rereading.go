@@ -113,9 +113,9 @@ func saramaRereader(brokers []string, topic, group string) rereader {
 
 // kafka-go seeks only outside a group.
 func segmentioRereader(brokers []string, topic, _ string) rereader {
-	// MaxWait is also the timeout of a fetch, which request_percentage delays by up to a second.
+	// MaxWait is also the timeout of a fetch, and must leave room for the pauses of request_percentage.
 	reader := kafka.NewReader(kafka.ReaderConfig{
-		Brokers: brokers, Topic: topic, IsolationLevel: kafka.ReadCommitted, MaxWait: 2 * time.Second,
+		Brokers: brokers, Topic: topic, IsolationLevel: kafka.ReadCommitted, MaxWait: 5 * time.Second,
 	})
 	return rereader{
 		poll: func() []string {
